@@ -63,6 +63,7 @@ pub use crate::router::index_statistics::RouterIndexStatisticsExt;
 pub use crate::router::indexes::RouterIndexesExt;
 pub use crate::router::key_history::clocks::RouterHistoryClocksExt;
 pub use crate::router::key_history::policies::RouterHistoryPoliciesExt;
+pub use crate::router::key_history::purges::RouterHistoryPurgesExt;
 pub use crate::router::key_history::reads::RouterVersionsExt;
 pub use crate::router::key_history::rollback::RouterRollbackExt;
 pub use crate::router::layouts::RouterLayoutsExt;

@@ -2,21 +2,18 @@
 
 use futures::future::join;
 use kvstore_internal_core::operations::Rpc;
-use tokio::time::timeout_at;
 
 use super::changes;
-use super::member::Member;
 use crate::Api;
 use crate::access::{Caller, Permission, allow};
 use crate::call::Call;
 use crate::cluster::{
     Capability, ClusterState, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyGroups,
-    KeyPattern, TransitionError, VersionGate as _,
+    KeyPattern, VersionGate as _,
 };
 use crate::error::{Error, Reason, Result};
 use crate::kv::query::{may_read_prefix, may_read_some};
 use crate::kv::validate;
-use crate::middleware::admin_call::{change_committed, describe_change};
 use crate::prelude::*;
 use crate::proto::v1::{
     CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
@@ -40,10 +37,9 @@ impl Api {
             let definition = self.index_definition(&request)?;
 
             let create = move |state: &mut ClusterState| state.create_index(&definition);
-            let (created, mut catalog) = self.change_indexes(router, create, &call).await?;
-            describe_change(format!("{description}, created {created}"));
-            change_committed();
-            router.publish_catalog(&catalog, call.deadline).await;
+            let audit = |_: &_, _: &_, created| format!("{description}, created {created}");
+            let (created, mut catalog) =
+                self.change_catalog::<IndexCatalog>(router, &create, &audit, &call).await?;
 
             // The index exists, so a failure to read its progress must not fail the call.
             catalog.indexes.retain(|_, index| index.name() == request.name);
@@ -69,11 +65,7 @@ impl Api {
     ) -> Result<ListIndexesResponse> {
         self.observed(Rpc::ListIndexes, call.subject(""), async {
             let router = self.router(allow(&call.caller, Permission::Known)?);
-            let meta = self.index_member()?.node()?.meta();
-            let state = timeout_at(call.deadline, meta.confirmed()).await.map_err(|_| {
-                let message = "the deadline passed before a quorum confirmed the list of indexes";
-                Error::new(Reason::DeadlineExceeded, message)
-            })??;
+            let state = self.confirmed_state::<IndexCatalog>(call.deadline).await?;
 
             let mut catalog = state.indexes().clone();
             catalog.indexes.retain(|_, index| is_visible(index, &call.caller));
@@ -120,34 +112,15 @@ impl Api {
             }
 
             let remove = move |state: &mut ClusterState| Ok(state.drop_index(&name));
-            let (dropped, catalog) = self.change_indexes(router, remove, &call).await?;
-            describe_change(format!("dropped {dropped}"));
-            change_committed();
-            router.publish_catalog(&catalog, call.deadline).await;
+            let audit = |_: &_, _: &_, dropped| format!("dropped {dropped}");
+            let (dropped, _) =
+                self.change_catalog::<IndexCatalog>(router, &remove, &audit, &call).await?;
 
             let mut response = DropIndexResponse::default();
             response.dropped = dropped;
             Ok(response)
         })
         .await
-    }
-
-    /// Commits `transition`, and returns its result with the resulting catalog.
-    async fn change_indexes(
-        &self,
-        router: &Router,
-        transition: impl Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync,
-        call: &Call,
-    ) -> Result<(bool, IndexCatalog)> {
-        router.change_catalog(self.index_member()?.node()?, &transition, call.deadline).await
-    }
-
-    /// Returns the local member, if its cluster supports indexes.
-    fn index_member(&self) -> Result<&Member> {
-        self.0.cluster.check_capability(Capability::Indexes)?;
-        self.0.cluster.as_member().ok_or_else(|| {
-            Error::new(Reason::FailedPrecondition, "this server does not support indexes")
-        })
     }
 
     fn index_definition(&self, request: &CreateIndexRequest) -> Result<IndexDefinition> {

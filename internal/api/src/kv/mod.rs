@@ -11,6 +11,7 @@
 pub(crate) mod activity;
 mod aggregate;
 mod attribution;
+mod catalogs;
 mod count;
 pub(super) mod delete_range;
 pub(super) mod delete_record;

@@ -52,6 +52,11 @@ pub(super) fn warning(prefix: Option<&str>) -> String {
     prefix.and_then(KeyPattern::warning_for_prefix).unwrap_or_default()
 }
 
+/// Formats a change of the definition of `scope` for the audit log.
+pub(super) fn describe_scope_change(scope: &KeyScope, before: &str, after: &str) -> String {
+    format!("{} {:?}: {before} -> {after}", scope.kind(), scope.as_str())
+}
+
 /// True if `caller` may read some key in `scope`.
 pub(super) fn concerns(caller: &Caller, scope: &KeyScope) -> bool {
     match scope {

@@ -10,7 +10,7 @@ mod versions;
 
 use std::sync::Arc;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::Api;
 use crate::admin::member::Member;
@@ -37,10 +37,7 @@ impl Api {
     /// Reads the catalog of history policies linearizably.
     pub(crate) async fn confirmed_history(&self, deadline: Instant) -> Result<HistoryCatalog> {
         let node = self.history_member()?.node()?;
-        let state = timeout_at(deadline, node.meta().confirmed()).await.map_err(|_| {
-            let message = "the deadline passed before a quorum confirmed the history policies";
-            Error::new(Reason::DeadlineExceeded, message)
-        })??;
+        let state = self.confirmed_state::<HistoryCatalog>(deadline).await?;
         if !state.key_history().is_unused() {
             return Ok(state.key_history().clone());
         }

@@ -9,19 +9,19 @@ use crate::backup::points::format_time;
 use crate::call::Call;
 use crate::cluster::{
     ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits, HistoryPolicy,
-    KeyScope, TransitionError,
+    KeyScope,
 };
 use crate::error::Result;
 use crate::kv::query::may_read_prefix;
-use crate::kv::scopes::{concerns, invalid, parse_scope, stored_scope, warning};
-use crate::middleware::admin_call::{change_committed, describe_change};
+use crate::kv::scopes::{
+    concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
+};
 use crate::node::Node;
 use crate::prelude::*;
 use crate::proto::v1::{
     self, DisableHistoryRequest, DisableHistoryResponse, EnableHistoryRequest,
     EnableHistoryResponse, ListHistoryPoliciesRequest, ListHistoryPoliciesResponse,
 };
-use crate::router::Router;
 use crate::router::catalogs::shard_deadline;
 
 impl Api {
@@ -50,7 +50,8 @@ impl Api {
             let node = self.history_member()?.node()?;
             let enable =
                 |state: &mut ClusterState| state.enable_history(&scope, limits, now_ms(node));
-            let (created, catalog) = change_policy(node, router, &scope, &enable, &call).await?;
+            let (created, catalog) =
+                self.change_catalog(router, &enable, &audit(&scope), &call).await?;
             let id = catalog.find(&scope).expect("the transition has stored the policy").id;
 
             // The policy exists, so an unavailable shard must not fail the call.
@@ -83,11 +84,13 @@ impl Api {
             let router = self.router(self.begin_cluster_change(&call.caller, name, "").await?);
             let scope = stored_scope(prefix, &request.pattern, HistoryPolicy::SCOPE_BYTES_MAX)?;
 
-            let node = self.history_member()?.node()?;
+            self.history_member()?;
             let disable = |state: &mut ClusterState| Ok(state.disable_history(&scope));
+            let (disabled, _) =
+                self.change_catalog(router, &disable, &audit(&scope), &call).await?;
 
             let mut response = DisableHistoryResponse::default();
-            response.disabled = change_policy(node, router, &scope, &disable, &call).await?.0;
+            response.disabled = disabled;
             Ok(response)
         })
         .await
@@ -131,27 +134,10 @@ impl Api {
     }
 }
 
-/// Commits, audits and publishes a `transition` of the policy of `scope`. Returns its result with the
-/// resulting catalog.
-async fn change_policy(
-    node: &Node,
-    router: &Router,
-    scope: &KeyScope,
-    transition: &(dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync),
-    call: &Call,
-) -> Result<(bool, HistoryCatalog)> {
-    let change = |state: &mut ClusterState| {
-        Ok((describe_policy(state.key_history().find(scope)), transition(state)?))
-    };
-    let ((before, result), catalog) =
-        router.change_catalog::<HistoryCatalog, _>(node, &change, call.deadline).await?;
-
-    let after = describe_policy(catalog.find(scope));
-    describe_change(format!("{} {:?}: {before} -> {after}", scope.kind(), scope.as_str()));
-    change_committed();
-
-    router.publish_catalog(&catalog, call.deadline).await;
-    Ok((result, catalog))
+/// Describes a change of the policy of `scope` for the audit log.
+fn audit(scope: &KeyScope) -> impl Fn(&HistoryCatalog, &HistoryCatalog, bool) -> String {
+    let describe = move |catalog: &HistoryCatalog| describe_policy(catalog.find(scope));
+    move |before, after, _| describe_scope_change(scope, &describe(before), &describe(after))
 }
 
 /// Waits until the policy `id` of the catalog `generation` is ready, and returns the catalog of that

@@ -2,31 +2,22 @@
 
 mod tenants;
 
-use std::sync::Arc;
-
 use kvstore_internal_core::operations::Rpc;
-use tokio::time::{Instant, timeout_at};
 
 use crate::Api;
 use crate::access::{Permission, allow};
 use crate::call::Call;
-use crate::cluster::{
-    Capability, ClusterState, ClusterStateQuotasExt as _, KeyScope, Quota, QuotaCatalog,
-    TransitionError,
+use crate::cluster::{ClusterState, ClusterStateQuotasExt as _, KeyScope, Quota, QuotaCatalog};
+use crate::error::Result;
+use crate::kv::scopes::{
+    concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
 };
-use crate::error::{Error, Reason, Result};
-use crate::kv::scopes::{concerns, invalid, parse_scope, stored_scope, warning};
-use crate::middleware::admin_call::{change_committed, describe_change};
-use crate::node::Node;
 use crate::prelude::*;
 use crate::proto::v1::{
     self, DeleteQuotaRequest, DeleteQuotaResponse, ListQuotasRequest, ListQuotasResponse,
     SetQuotaRequest, SetQuotaResponse,
 };
-use crate::router::Router;
 use crate::router::catalogs::shard_deadline;
-
-type Transition<'a> = dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync + 'a;
 
 impl Api {
     /// Creates a quota, or replaces its limits.
@@ -51,8 +42,8 @@ impl Api {
             }
 
             let set = |state: &mut ClusterState| state.set_quota(&scope, max_bytes, max_keys);
-            let change = change_quota(self.quota_node()?, router, &scope, &set, &call);
-            let (created, catalog) = Box::pin(change).await?;
+            let (created, catalog) =
+                self.change_catalog(router, &set, &audit(&scope), &call).await?;
             let quota = catalog.find(&scope).expect("the transition has stored the quota");
             let is_ready = router.has_counted(&catalog, shard_deadline(call.deadline)).await;
 
@@ -78,10 +69,10 @@ impl Api {
                 stored_scope(request.prefix.as_deref(), &request.pattern, Quota::SCOPE_BYTES_MAX)?;
 
             let delete = |state: &mut ClusterState| Ok(state.delete_quota(&scope));
-            let change = change_quota(self.quota_node()?, router, &scope, &delete, &call);
+            let (deleted, _) = self.change_catalog(router, &delete, &audit(&scope), &call).await?;
 
             let mut response = DeleteQuotaResponse::default();
-            response.deleted = Box::pin(change).await?.0;
+            response.deleted = deleted;
             Ok(response)
         })
         .await
@@ -95,7 +86,7 @@ impl Api {
     ) -> Result<ListQuotasResponse> {
         self.observed(Rpc::ListQuotas, call.subject(""), async {
             let router = self.router(allow(&call.caller, Permission::Known)?);
-            let state = self.state_with_quotas(call.deadline).await?;
+            let state = self.confirmed_state::<QuotaCatalog>(call.deadline).await?;
             let catalog = state.quotas();
 
             let visible = catalog.quotas.iter().filter(|it| concerns(&call.caller, &it.scope));
@@ -110,52 +101,15 @@ impl Api {
         })
         .await
     }
-
-    /// Returns the local node, if its cluster can have quotas.
-    fn quota_node(&self) -> Result<&Node> {
-        let Some(member) = self.0.cluster.as_member() else {
-            return Err(Error::new(
-                Reason::FailedPrecondition,
-                "this server does not support quotas",
-            ));
-        };
-
-        self.0.cluster.check_capability(Capability::Quotas)?;
-        Ok(member.node()?)
-    }
-
-    /// Reads the cluster state linearizably, because a client takes a missing quota for a deleted one.
-    async fn state_with_quotas(&self, deadline: Instant) -> Result<Arc<ClusterState>> {
-        timeout_at(deadline, self.quota_node()?.meta().confirmed()).await.map_err(|_| {
-            let message = "the deadline passed before a quorum confirmed the quotas";
-            Error::new(Reason::DeadlineExceeded, message)
-        })?
-    }
 }
 
-/// Commits, audits and publishes a `transition` of the quota of `scope`. Returns its result with the
-/// resulting catalog.
-async fn change_quota(
-    node: &Node,
-    router: &Router,
-    scope: &KeyScope,
-    transition: &Transition<'_>,
-    call: &Call,
-) -> Result<(bool, QuotaCatalog)> {
-    let describe = |catalog: &QuotaCatalog| match catalog.find(scope) {
+/// Describes a change of the quota of `scope` for the audit log.
+fn audit(scope: &KeyScope) -> impl Fn(&QuotaCatalog, &QuotaCatalog, bool) -> String {
+    let describe = move |catalog: &QuotaCatalog| match catalog.find(scope) {
         Some(quota) => describe_limits(quota.max_bytes, quota.max_keys),
         None => "no quota".to_owned(),
     };
-    let change = |state: &mut ClusterState| Ok((describe(state.quotas()), transition(state)?));
-    let ((before, result), catalog) =
-        router.change_catalog::<QuotaCatalog, _>(node, &change, call.deadline).await?;
-
-    let after = describe(&catalog);
-    describe_change(format!("{} {:?}: {before} -> {after}", scope.kind(), scope.as_str()));
-    change_committed();
-
-    router.publish_catalog(&catalog, call.deadline).await;
-    Ok((result, catalog))
+    move |before, after, _| describe_scope_change(scope, &describe(before), &describe(after))
 }
 
 fn describe_limits(max_bytes: Option<u64>, max_keys: Option<u64>) -> String {

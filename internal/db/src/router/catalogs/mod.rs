@@ -16,6 +16,7 @@ use futures::future::join_all;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+pub(super) use self::task::Jobs;
 pub use self::task::maintain_catalogs;
 use super::typed_read::Read;
 use super::{Freshness, Router, wait};
@@ -126,10 +127,10 @@ impl Router {
     }
 
     /// Returns the shards that this node leads, and whose catalog differs from the cluster's.
-    pub(super) fn misaligned_shards<'a, C: Catalog>(
-        &'a self,
-        catalog: &'a C,
-    ) -> impl Iterator<Item = &'a Shard> {
+    pub(super) fn misaligned_shards<C: Catalog>(
+        &self,
+        catalog: &C,
+    ) -> impl Iterator<Item = &Shard> {
         self.live_shards().filter(move |shard| {
             let leader = shard.route().local_replica().filter(|replica| replica.is_leader());
             leader.is_some_and(|replica| {
@@ -163,12 +164,12 @@ pub(super) async fn state_to_follow<C: Catalog>(
 
 /// Makes the catalogs of `shard` and of the cluster agree.
 pub(super) async fn align<C: Catalog>(shard: &Shard, node: &Node) -> Result<()> {
-    let Some(state) = state_to_follow::<C>(shard, node).await? else { return Ok(()) };
-    shard.propose_command(C::of(&state).command())?.await.map(drop)
+    let Some(state) = bounded(state_to_follow::<C>(shard, node)).await? else { return Ok(()) };
+    bounded(shard.propose_command(C::of(&state).command())?).await.map(drop)
 }
 
 /// Fails `step` after [`STEP_TIMEOUT`].
-pub(super) async fn bounded<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
+async fn bounded<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
     let late = |_| Error::new(Reason::DeadlineExceeded, "the step timed out");
     timeout(STEP_TIMEOUT, step).await.map_err(late)?
 }

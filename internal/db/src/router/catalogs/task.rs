@@ -1,34 +1,51 @@
 //! The background task that applies the cluster's indexes, history policies and quotas to the shards.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::{Pacer, align, bounded};
-use crate::cluster::{ClusterStateQuotasExt as _, QuotaCatalog};
+use super::Pacer;
 use crate::error::Result;
 use crate::node::Node;
-use crate::prelude::*;
-use crate::router::key_history::maintenance::{HistoryJob, HistoryMaintenance};
-use crate::router::quotas::maintenance::{QuotaJob, QuotaMaintenance};
+use crate::router::key_history::maintenance::HistoryMaintenance;
+use crate::router::quotas::maintenance::QuotaMaintenance;
 use crate::router::{Router, indexes};
+use crate::shard::Shard;
 use crate::telemetry::Metrics;
 use crate::types::ShardId;
 
 /// Interval at which a leader compares its shard with the cluster's catalogs.
 const TICK: Duration = Duration::from_millis(200);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum CatalogJob {
-    Indexes(ShardId),
-    History(HistoryJob),
-    QuotaCatalog(ShardId),
-    Quotas(QuotaJob),
+/// The name of a job, and its shard if it has one.
+type JobId = (&'static str, Option<ShardId>);
+
+/// The running jobs. Each has its own future, so that a slow shard delays no other.
+#[derive(Default)]
+pub(in crate::router) struct Jobs<'a> {
+    busy: BTreeSet<JobId>,
+    running: FuturesUnordered<BoxFuture<'a, (JobId, Result<()>)>>,
+}
+
+impl<'a> Jobs<'a> {
+    /// Starts `job`, unless a job with this `name` is still running for `shard`.
+    pub(in crate::router) fn start(
+        &mut self,
+        name: &'static str,
+        shard: Option<&Shard>,
+        job: impl Future<Output = Result<()>> + Send + 'a,
+    ) {
+        let id = (name, shard.map(Shard::id));
+        if self.busy.insert(id) {
+            self.running.push(job.map(move |result| (id, result)).boxed());
+        }
+    }
 }
 
 /// Keeps the indexes, key history and quotas of the shards that this node leads in line with the
@@ -43,52 +60,33 @@ pub async fn maintain_catalogs(
     let index_steps = Pacer::new(indexes::STEPS_MAX, &metrics);
     let history = HistoryMaintenance::new(&router, &metrics);
     let quotas = QuotaMaintenance::new(&router, &metrics);
-    let run = async |job: CatalogJob, node: Arc<Node>| -> Result<()> {
-        match job {
-            CatalogJob::Indexes(id) => {
-                indexes::maintain_shard(router.shard_of_id(id)?, &node, &index_steps).await
-            }
-            CatalogJob::History(job) => history.run(job, &node).await,
-            CatalogJob::QuotaCatalog(id) => {
-                bounded(align::<QuotaCatalog>(router.shard_of_id(id)?, &node)).await
-            }
-            CatalogJob::Quotas(job) => quotas.run(job, &node).await,
-        }
-    };
+    let joined = OnceLock::new();
+    let mut jobs = Jobs::default();
 
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-    // Each job has at most one future, so that a slow shard delays no other.
-    let mut running = FuturesUnordered::new();
-    let mut busy = BTreeSet::new();
     loop {
         tokio::select! {
             biased;
             () = stopping.cancelled() => return,
-            Some((job, result)) = running.next() => {
+            Some((job, result)) = jobs.running.next() => {
                 if let Err(error) = result {
                     logging::debug!(?job, %error, "maintenance failed; will retry");
                 }
-                busy.remove(&job);
+                jobs.busy.remove(&job);
                 continue;
             }
             _ = ticks.tick() => {}
         }
         let Some(node) = node() else { continue };
+        let node: &Node = joined.get_or_init(|| node);
         let Some(state) = node.meta().state() else { continue };
 
         // This includes the targets of a resharding, so that their builds start early.
-        let unindexed = router.live_shards().filter(|shard| shard.has_index_work(state.indexes()));
-        let mut jobs: Vec<_> = unindexed.map(|shard| CatalogJob::Indexes(shard.id())).collect();
-        jobs.extend(history.due_jobs(&node, &state).into_iter().map(CatalogJob::History));
-        jobs.extend(
-            router.misaligned_shards(state.quotas()).map(|it| CatalogJob::QuotaCatalog(it.id())),
-        );
-        jobs.extend(quotas.due_jobs(&node, &state).into_iter().map(CatalogJob::Quotas));
-
-        for job in jobs.into_iter().filter(|job| busy.insert(*job)) {
-            running.push(run(job, Arc::clone(&node)).map(move |result| (job, result)).boxed());
+        for shard in router.live_shards().filter(|shard| shard.has_index_work(state.indexes())) {
+            jobs.start("index", Some(shard), indexes::maintain_shard(shard, node, &index_steps));
         }
+        history.start_jobs(&mut jobs, node, &state);
+        quotas.start_jobs(&mut jobs, node, &state);
     }
 }

@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
 use crate::router::Router;
-use crate::router::catalogs::StepResult;
+use crate::router::catalogs::{STEP_TIMEOUT, StepResult};
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::PassKind;
 use crate::types::ShardId;
@@ -93,12 +93,7 @@ impl Backfills {
     }
 
     /// Records all of this node's finished backfills in one change of the cluster state.
-    pub(super) async fn report(
-        &self,
-        router: &Router,
-        node: &Node,
-        deadline: Instant,
-    ) -> Result<()> {
+    pub(super) async fn report(&self, router: &Router, node: &Node) -> Result<()> {
         let Some(state) = node.meta().state() else { return Ok(()) };
         let catalog = state.key_history();
 
@@ -106,7 +101,7 @@ impl Backfills {
         // complete only from the latest time of any shard.
         let mut time = catalog.times.time_of(node.cluster_time());
         if catalog.uses_clock() {
-            time = router.synchronize_clocks(time, deadline).await?;
+            time = router.synchronize_clocks(time, Instant::now() + STEP_TIMEOUT).await?;
         }
 
         let record = |state: &mut ClusterState| {

@@ -22,7 +22,7 @@ use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::prelude::*;
-use crate::router::catalogs::shard_deadline;
+use crate::router::catalogs::{STEP_TIMEOUT, shard_deadline};
 use crate::router::{Router, rejection_error, wait};
 use crate::shard::Shard;
 use crate::types::ShardId;
@@ -39,8 +39,8 @@ const ESTIMATE_ERROR_MAX_MS: u64 = 1_000;
 const FAULT_DURATION_MIN: Duration = Duration::from_secs(5);
 
 /// What a leader must do about its shard's history clock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::router) enum ClockRepair {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClockRepair {
     ReportTime,
     BeginEpoch,
     RevokeSetback { jump_ms: u64 },
@@ -109,9 +109,9 @@ pub(super) async fn repair(
     node: &Node,
     shard: &Shard,
     repair: ClockRepair,
-    seen: &TimeRecords,
-    deadline: Instant,
+    seen: TimeRecords,
 ) -> Result<()> {
+    let deadline = Instant::now() + STEP_TIMEOUT;
     let now = node.cluster_time();
     let mut latest = advance_clock(shard, seen.time_of(now), deadline).await?;
     if repair == ClockRepair::ReportTime {

@@ -7,7 +7,7 @@ use prometheus::IntGauge;
 use tokio::time::Instant;
 
 use super::backfills::Backfills;
-use super::clocks::{self, ClockFaults, ClockRepair};
+use super::clocks::{self, ClockFaults};
 use super::sweeps::Sweeps;
 use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryCatalog};
 use crate::error::{Error, Reason, Result};
@@ -15,10 +15,10 @@ use crate::node::Node;
 use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::router::Router;
-use crate::router::catalogs::{Pacer, STEP_TIMEOUT, align, bounded};
+use crate::router::catalogs::{Jobs, Pacer, align};
+use crate::shard::Shard;
 use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::telemetry::Metrics;
-use crate::types::ShardId;
 
 /// Maximum number of backfill steps, and of sweep steps, that one node runs at a time.
 const BACKFILL_STEPS_MAX: usize = 4;
@@ -26,22 +26,6 @@ const SWEEP_STEPS_MAX: usize = 2;
 
 /// Interval between updates of the size metric.
 const SIZE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// A background job of the key history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::router) enum HistoryJob {
-    /// Makes the catalogs of the shard and of the cluster agree.
-    Catalog(ShardId),
-    Backfill(ShardId),
-    Sweep(ShardId),
-    RepairClock(ShardId, ClockRepair),
-    /// Applies the changes of the catalog that time brings.
-    Update,
-    /// Records this node's finished backfills in the cluster state.
-    Report,
-    /// Updates the size metric.
-    Measure,
-}
 
 /// The state of one node's history jobs.
 pub(in crate::router) struct HistoryMaintenance<'a> {
@@ -75,13 +59,20 @@ impl<'a> HistoryMaintenance<'a> {
         }
     }
 
-    /// Returns the jobs that have work to do. Performs no I/O.
-    pub(in crate::router) fn due_jobs(&self, node: &Node, state: &ClusterState) -> Vec<HistoryJob> {
+    /// Starts the jobs that have work to do. Performs no I/O.
+    pub(in crate::router) fn start_jobs(
+        &'a self,
+        jobs: &mut Jobs<'a>,
+        node: &'a Node,
+        state: &ClusterState,
+    ) {
         let catalog = state.key_history();
-        let differing = self.router.misaligned_shards(catalog);
-        let mut jobs: Vec<_> = differing.map(|shard| HistoryJob::Catalog(shard.id())).collect();
+        for shard in self.router.misaligned_shards(catalog) {
+            self.backfills.start_missed(shard, state);
+            jobs.start("align history", Some(shard), align::<HistoryCatalog>(shard, node));
+        }
         if catalog.is_unused() {
-            return jobs;
+            return;
         }
 
         node.measure_cluster_time();
@@ -89,13 +80,18 @@ impl<'a> HistoryMaintenance<'a> {
 
         let mut led = Vec::new();
         for shard in self.router.shards().iter().filter(|shard| shard.open_leader().is_some()) {
-            let id = shard.id();
-            led.push(id);
-            jobs.extend(self.backfills.next(shard, state).map(|_| HistoryJob::Backfill(id)));
-            jobs.extend(self.sweeps.is_due(shard).then_some(HistoryJob::Sweep(id)));
-            if catalog.uses_clock() {
-                let repair = self.clock_faults.due_repair(shard, &catalog.times, now);
-                jobs.extend(repair.map(|repair| HistoryJob::RepairClock(id, repair)));
+            led.push(shard.id());
+            if self.backfills.next(shard, state).is_some() {
+                jobs.start("backfill", Some(shard), self.backfill(shard, node));
+            }
+            if self.sweeps.is_due(shard) {
+                jobs.start("sweep", Some(shard), self.sweep(shard, node));
+            }
+            if catalog.uses_clock()
+                && let Some(repair) = self.clock_faults.due_repair(shard, &catalog.times, now)
+            {
+                let job = clocks::repair(self.router, node, shard, repair, catalog.times.clone());
+                jobs.start("repair clock", Some(shard), job);
             }
         }
         self.clock_faults.prune(&led);
@@ -105,10 +101,14 @@ impl<'a> HistoryMaintenance<'a> {
         // One node is enough, and every layout has a first shard.
         let leads_first = self.router.shards().first().is_some_and(|it| led.contains(&it.id()));
         if leads_first && state.is_history_update_due(now.as_millis()) {
-            jobs.push(HistoryJob::Update);
+            let update = move |state: &mut ClusterState| {
+                state.update_history(now.as_millis());
+                Ok(())
+            };
+            jobs.start("update history", None, async move { node.meta().change(update).await });
         }
         if !self.backfills.unreported(state).is_empty() {
-            jobs.push(HistoryJob::Report);
+            jobs.start("report backfills", None, self.backfills.report(self.router, node));
         }
 
         let (generation, measured_at) = *self.measured.lock();
@@ -116,45 +116,17 @@ impl<'a> HistoryMaintenance<'a> {
             self.size.set(0);
         } else if generation != catalog.generation || measured_at.elapsed() >= SIZE_INTERVAL {
             *self.measured.lock() = (catalog.generation, Instant::now());
-            jobs.push(HistoryJob::Measure);
+            jobs.start("measure history", None, self.measure());
         }
-        jobs
     }
 
-    /// Runs `job` until it has no more work, or until a step fails.
-    pub(in crate::router) async fn run(&self, job: HistoryJob, node: &Node) -> Result<()> {
-        let Some(state) = node.meta().state() else { return Ok(()) };
-        let deadline = Instant::now() + STEP_TIMEOUT;
+    async fn backfill(&self, shard: &Shard, node: &Node) -> Result<()> {
+        while self.backfill_steps.run(node, self.backfills.step(shard, node)).await? {}
+        Ok(())
+    }
 
-        match job {
-            HistoryJob::Catalog(id) => {
-                let shard = self.router.shard_of_id(id)?;
-                self.backfills.start_missed(shard, &state);
-                bounded(align::<HistoryCatalog>(shard, node)).await?;
-            }
-            HistoryJob::Backfill(id) => {
-                let shard = self.router.shard_of_id(id)?;
-                while self.backfill_steps.run(node, self.backfills.step(shard, node)).await? {}
-            }
-            HistoryJob::Sweep(id) => {
-                let shard = self.router.shard_of_id(id)?;
-                while self.sweep_steps.run(node, self.sweeps.step(shard, node)).await? {}
-            }
-            HistoryJob::RepairClock(id, repair) => {
-                let shard = self.router.shard_of_id(id)?;
-                let times = &state.key_history().times;
-                clocks::repair(self.router, node, shard, repair, times, deadline).await?;
-            }
-            HistoryJob::Update => {
-                let update = |state: &mut ClusterState| {
-                    state.update_history(node.cluster_time().as_millis());
-                    Ok(())
-                };
-                node.meta().change(update).await?;
-            }
-            HistoryJob::Report => self.backfills.report(self.router, node, deadline).await?,
-            HistoryJob::Measure => self.measure().await?,
-        }
+    async fn sweep(&self, shard: &Shard, node: &Node) -> Result<()> {
+        while self.sweep_steps.run(node, self.sweeps.step(shard, node)).await? {}
         Ok(())
     }
 

@@ -4,6 +4,7 @@ mod backfills;
 pub(crate) mod clocks;
 pub(super) mod maintenance;
 pub(crate) mod policies;
+pub(crate) mod purges;
 pub(crate) mod reads;
 pub(crate) mod rollback;
 mod sweeps;

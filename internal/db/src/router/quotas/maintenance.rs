@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::coordinator::coordinate;
 use super::reporter::Reporter;
-use crate::cluster::{ClusterState, ClusterStateQuotasExt as _};
+use crate::cluster::{ClusterState, ClusterStateQuotasExt as _, QuotaCatalog};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
 use crate::router::Router;
-use crate::router::catalogs::{Pacer, StepResult};
+use crate::router::catalogs::{Jobs, Pacer, StepResult, align};
 use crate::shard::Shard;
 use crate::telemetry::Metrics;
 use crate::types::ShardId;
@@ -21,14 +22,6 @@ use crate::types::ShardId;
 /// Maximum number of recount steps, and of reports, that one node runs at a time.
 const RECOUNT_STEPS_MAX: usize = 4;
 const REPORTS_MAX: usize = 8;
-
-/// A background job of the quotas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::router) enum QuotaJob {
-    Recount(ShardId),
-    Report(ShardId),
-    Coordinate,
-}
 
 /// The state of one node's quota jobs.
 pub(in crate::router) struct QuotaMaintenance<'a> {
@@ -49,15 +42,22 @@ impl<'a> QuotaMaintenance<'a> {
         }
     }
 
-    /// Returns the jobs that have work to do. Performs no I/O.
-    pub(in crate::router) fn due_jobs(&self, node: &Node, state: &ClusterState) -> Vec<QuotaJob> {
-        let mut jobs = Vec::new();
+    /// Starts the jobs that have work to do. Performs no I/O.
+    pub(in crate::router) fn start_jobs(
+        &'a self,
+        jobs: &mut Jobs<'a>,
+        node: &'a Node,
+        state: &ClusterState,
+    ) {
+        for shard in self.router.misaligned_shards(state.quotas()) {
+            jobs.start("align quotas", Some(shard), align::<QuotaCatalog>(shard, node));
+        }
         if state.quotas().is_unused() {
-            return jobs;
+            return;
         }
 
         if node.watchlist().is_some_and(|watchlist| watchlist.has_work()) {
-            jobs.push(QuotaJob::Coordinate);
+            jobs.start("coordinate quotas", None, coordinate(self.router, node).map(Ok));
         }
 
         let meta_term = node.meta_term();
@@ -65,40 +65,38 @@ impl<'a> QuotaMaintenance<'a> {
         let mut reporters = self.reporters.lock();
         for shard in self.router.shards() {
             let Some(replica) = shard.open_leader() else { continue };
-            let id = shard.id();
-            led.push(id);
+            led.push(shard.id());
 
-            let reporter = reporters.entry(id).or_insert_with(|| Some(Reporter::default()));
+            let reporter = reporters.entry(shard.id()).or_insert_with(|| Some(Reporter::default()));
             if reporter.as_mut().is_some_and(|reporter| reporter.poll(&replica, meta_term)) {
-                jobs.push(QuotaJob::Report(id));
+                jobs.start("report usage", Some(shard), self.report(shard, node));
             }
-            jobs.extend(shard.has_recount_work().then_some(QuotaJob::Recount(id)));
+            if shard.has_recount_work() {
+                jobs.start("recount", Some(shard), self.recount(shard, node));
+            }
         }
         reporters.retain(|id, reporter| reporter.is_none() || led.binary_search(id).is_ok());
-        jobs
     }
 
-    /// Runs `job` until it has no more work, or until a step fails.
-    pub(in crate::router) async fn run(&self, job: QuotaJob, node: &Node) -> Result<()> {
-        match job {
-            QuotaJob::Recount(id) => {
-                let shard = self.router.shard_of_id(id)?;
-                while self.recount_steps.run(node, recount_step(shard)).await? {}
-            }
-            QuotaJob::Report(shard) => {
-                let mut reporter =
-                    self.reporters.lock().insert(shard, None).flatten().unwrap_or_default();
-                let result = self.report(shard, &mut reporter, node).await;
-                self.reporters.lock().insert(shard, Some(reporter));
-                result?;
-            }
-            QuotaJob::Coordinate => coordinate(self.router, node).await,
-        }
+    async fn recount(&self, shard: &Shard, node: &Node) -> Result<()> {
+        while self.recount_steps.run(node, recount_step(shard)).await? {}
         Ok(())
     }
 
-    async fn report(&self, id: ShardId, reporter: &mut Reporter, node: &Node) -> Result<()> {
-        let shard = self.router.shard_of_id(id)?;
+    async fn report(&self, shard: &Shard, node: &Node) -> Result<()> {
+        let mut reporter =
+            self.reporters.lock().insert(shard.id(), None).flatten().unwrap_or_default();
+        let result = self.send_reports(shard, &mut reporter, node).await;
+        self.reporters.lock().insert(shard.id(), Some(reporter));
+        result
+    }
+
+    async fn send_reports(
+        &self,
+        shard: &Shard,
+        reporter: &mut Reporter,
+        node: &Node,
+    ) -> Result<()> {
         while let Some(replica) = shard.open_leader() {
             let _permit = self.reports.acquire().await;
             let started = Instant::now();

@@ -1,0 +1,55 @@
+//! The steps that the handlers of indexes, history policies and quotas share.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::Api;
+use crate::call::Call;
+use crate::cluster::{ClusterState, TransitionError};
+use crate::error::{Error, Reason, Result};
+use crate::middleware::admin_call::{change_committed, describe_change};
+use crate::node::Node;
+use crate::prelude::*;
+use crate::router::Router;
+use crate::router::catalogs::Catalog;
+
+impl Api {
+    /// Commits, audits and publishes a `transition` of the catalog `C`. Returns its result with the
+    /// resulting catalog. `describe` gets the catalogs before and after, and the result.
+    pub(crate) async fn change_catalog<C: Catalog>(
+        &self,
+        router: &Router,
+        transition: &(dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync),
+        describe: &(dyn Fn(&C, &C, bool) -> String + Sync),
+        call: &Call,
+    ) -> Result<(bool, C)> {
+        let change = |state: &mut ClusterState| Ok((C::of(state).clone(), transition(state)?));
+        let commit = router.change_catalog(self.catalog_node::<C>()?, &change, call.deadline);
+        let ((before, result), after) = Box::pin(commit).await?;
+
+        describe_change(describe(&before, &after, result));
+        change_committed();
+
+        router.publish_catalog(&after, call.deadline).await;
+        Ok((result, after))
+    }
+
+    /// Reads the cluster state linearizably, because a client takes a missing entry of `C` for a removed one.
+    pub(crate) async fn confirmed_state<C: Catalog>(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<ClusterState>> {
+        timeout_at(deadline, self.catalog_node::<C>()?.meta().confirmed()).await.map_err(|_| {
+            let message = "the deadline passed before a quorum confirmed the cluster state";
+            Error::new(Reason::DeadlineExceeded, message)
+        })?
+    }
+
+    /// Returns the local node, if its cluster supports the catalog `C`.
+    fn catalog_node<C: Catalog>(&self) -> Result<&Node> {
+        self.0.cluster.check_capability(C::CAPABILITY)?;
+        let unsupported = || Error::new(Reason::FailedPrecondition, "this server has no cluster");
+        Ok(self.0.cluster.as_member().ok_or_else(unsupported)?.node()?)
+    }
+}
