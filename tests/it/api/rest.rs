@@ -311,7 +311,11 @@ async fn the_description_names_servers_tags_and_operations() {
         // A GET of a POST-only path may be interpreted as a key lookup.
         let expected = match path.as_str() {
             // These reads need a key or a prefix.
-            "/api/v1/history" | "/api/v1/history/version" | "/api/v1/history/rollback-plan" => 400,
+            "/api/v1/history"
+            | "/api/v1/history/at"
+            | "/api/v1/history/count"
+            | "/api/v1/history/version"
+            | "/api/v1/history/rollback-plan" => 400,
             path if paths[path].get("get").is_some() => 200,
             path if path.starts_with("/api/v1/kv/") => 404,
             _ => 405,
