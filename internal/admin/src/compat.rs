@@ -105,6 +105,8 @@ implement_released_service!(KvService for Api {
 
 implement_released_service!(QueryService for Api {});
 
+implement_released_service!(HistoryService for Api {});
+
 implement_released_service!(AdminService for crate::AdminApi {
     type EchoStreamStream = ResponseStream<released::EchoStreamResponse>;
     type ReadBackupStream =

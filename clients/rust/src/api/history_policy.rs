@@ -48,7 +48,7 @@ impl Client {
     /// Deletes all versions of a key except the newest, and returns their number. From cluster
     /// version 7, a deleted key loses its entire history. Needs the admin permission.
     pub async fn purge_history(&self, key: impl Into<String>) -> Result<u32> {
-        let request = pb::PurgeHistoryRequest { key: key.into(), ..Default::default() };
+        let request = crate::proto::v1::PurgeHistoryRequest { key: key.into() };
         Ok(self.raw.purge_history(request).await?.purged)
     }
 
@@ -61,14 +61,12 @@ impl Client {
             return Err(Error::invalid("INVALID_REQUEST", message));
         }
 
-        let request = pb::PurgeHistoryRequest { prefix: Some(prefix), ..Default::default() };
-        Ok(self.raw.purge_history_pages(request).await?)
+        Ok(self.raw.purge_history_prefix(prefix).await?)
     }
 
     /// Like [`Self::purge_history_prefix`], for every key.
     pub async fn purge_all_history(&self) -> Result<u64> {
-        let request = pb::PurgeHistoryRequest { prefix: Some(String::new()), ..Default::default() };
-        Ok(self.raw.purge_history_pages(request).await?)
+        Ok(self.raw.purge_history_prefix(String::new()).await?)
     }
 }
 

@@ -7,6 +7,7 @@ use tonic::Code;
 use super::query::{POLL_INTERVAL_FIRST, POLL_INTERVAL_MAX, failed_precondition};
 use super::version::{KEY_HISTORY_VERSION, PAST_READS_VERSION, versioned_calls};
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, request_id};
+use crate::proto::v1;
 use crate::proto::working::v1 as pb;
 use crate::proto::working::v1::history_service_client::HistoryServiceClient;
 use crate::proto::working::v1::past_state_service_client::PastStateServiceClient;
@@ -67,27 +68,21 @@ impl Client {
         }
     }
 
-    /// Deletes the past versions of a key, or of one page of a prefix, which needs cluster version 7.
-    /// `purged` may be too low after a retry.
+    /// Deletes the past versions of a key. `purged` may be too low after a retry.
     pub fn purge_history(
         &self,
-        request: pb::PurgeHistoryRequest,
-    ) -> BoxFuture<'_, Result<pb::PurgeHistoryResponse, Failure>> {
-        if request.prefix.is_none() && request.page_token.is_empty() {
-            self.purge_history_v6(request)
-        } else {
-            self.purge_history_v7(request)
-        }
+        request: v1::PurgeHistoryRequest,
+    ) -> BoxFuture<'_, Result<v1::PurgeHistoryResponse, Failure>> {
+        Box::pin(async move { Ok(self.purge_history_v6(request.into()).await?.into_released()) })
     }
 
-    /// Repeats [`Self::purge_history`] until the last page, and returns the number of deleted versions.
-    pub async fn purge_history_pages(
-        &self,
-        mut request: pb::PurgeHistoryRequest,
-    ) -> Result<u64, Failure> {
+    /// Deletes the past versions of all keys with `prefix`, page by page, and returns their number.
+    /// Needs cluster version 7.
+    pub async fn purge_history_prefix(&self, prefix: String) -> Result<u64, Failure> {
+        let mut request = pb::PurgeHistoryRequest { prefix: Some(prefix), ..Default::default() };
         let mut purged = 0;
         loop {
-            let page = self.purge_history(request.clone()).await?;
+            let page = self.purge_history_v7(request.clone()).await?;
             purged += u64::from(page.purged);
             if page.next_page_token.is_empty() {
                 return Ok(purged);

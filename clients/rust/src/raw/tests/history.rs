@@ -50,16 +50,18 @@ async fn fields_that_release_0_6_ignores_are_not_sent_below_cluster_version_7() 
 
     let grace = pb::EnableHistoryRequest { grace_seconds: 1, ..Default::default() };
     let pattern = pb::DisableHistoryRequest { pattern: "t/*/".to_owned(), ..Default::default() };
-    let prefix = pb::PurgeHistoryRequest { prefix: Some("t/".to_owned()), ..Default::default() };
     let failures = tokio::join!(
         async { client.enable_history(grace).await.err() },
         async { client.disable_history(pattern).await.err() },
-        async { client.purge_history(prefix).await.err() },
+        async { client.purge_history_prefix("t/".to_owned()).await.err() },
         async { client.read_at(pb::ReadAtRequest::default()).await.err() },
     );
     for failure in <[_; 4]>::from(failures) {
         assert!(failure.expect("the version is too low").is_unsupported());
     }
 
-    client.purge_history(pb::PurgeHistoryRequest::default()).await.expect("a key needs version 6");
+    client
+        .purge_history(crate::proto::v1::PurgeHistoryRequest::default())
+        .await
+        .expect("a key needs version 6");
 }

@@ -70,10 +70,13 @@ impl Purge {
             self.confirmation.confirm(&action)?;
         }
 
-        let mut request = PurgeHistoryRequest::default();
-        request.key = self.key.unwrap_or_default();
-        request.prefix = prefix;
-        let purged = client.purge_history_pages(request).await?;
+        let purged = if let Some(prefix) = prefix {
+            client.purge_history_prefix(prefix).await?
+        } else {
+            let mut request = PurgeHistoryRequest::default();
+            request.key = self.key.unwrap_or_default();
+            client.purge_history(request.into_released()).await?.purged.into()
+        };
 
         let text = format!("purged {}", count(purged, "past version", "past versions"));
         self.common.form.done(output, &text, &json!({ "purged": purged }))
