@@ -1,6 +1,7 @@
 //! A drill for full tenants with history: fills a tenant in three ways, and frees it by following only
 //! the printed advice, or with a rollback.
 
+use std::cell::Cell;
 use std::process::Command;
 
 use crate::cli::documents::cli;
@@ -36,6 +37,7 @@ struct Tenant<'a> {
     /// The time at which the tenant had only its five small keys, and the version of the key `0` then.
     good_time: String,
     good_version: u64,
+    probes: Cell<u32>,
 }
 
 impl<'a> Tenant<'a> {
@@ -67,19 +69,21 @@ impl<'a> Tenant<'a> {
             Cause::LargeValue => put_all(0..1, &"7".repeat(30_000)),
         }
 
-        let tenant = Self { node, prefix, good_time, good_version };
+        let tenant = Self { node, prefix, good_time, good_version, probes: Cell::new(0) };
         tenant.wait_until_rejected().await;
         tenant
     }
 
-    /// Creates a key, and removes it again.
+    /// Creates a key, and removes it again. Each probe has its own key, because many versions of one
+    /// key would be trimmed, and make its past unreachable.
     fn probe(&self) -> Result<(), String> {
-        let put = cli(self.node, &format!("put {}probe 1", self.prefix));
+        let key = format!("{}probe-{}", self.prefix, self.probes.replace(self.probes.get() + 1));
+        let put = cli(self.node, &format!("put {key} 1"));
         if put.code != 0 {
             assert!(put.err.contains("QUOTA"), "{}", put.err);
             return Err(put.err);
         }
-        cli(self.node, &format!("delete {}probe", self.prefix)).done();
+        cli(self.node, &format!("delete {key}")).done();
         Ok(())
     }
 

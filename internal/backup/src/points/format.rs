@@ -390,7 +390,7 @@ mod tests {
     #[tokio::test]
     async fn later_versions_and_invalid_switches_are_rejected() {
         for (valid, invalid, cause) in [
-            (r#""version":2"#, r#""version":4"#, "has version 4"),
+            (r#""version":2"#, r#""version":5"#, "has version 5"),
             ("[5000,9000]", "[5000]", "invalid switch"),
             (r#""shard":10000"#, r#""shard":20000"#, "invalid switch"),
             (r#""sources":{"first":0"#, r#""sources":{"first":1"#, "invalid switch"),

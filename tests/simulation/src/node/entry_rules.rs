@@ -15,7 +15,8 @@ fn entry_rules_follow_the_cluster_version() {
     for (version_max, expected) in [
         (Some(3), EntryRules::Version3),
         (Some(4), EntryRules::Version4),
-        (None, EntryRules::Version5),
+        (Some(6), EntryRules::Version5),
+        (None, EntryRules::Version7),
     ] {
         simulate(1, async || {
             let cluster = Cluster::new(Shape { version_max, ..shape() }, 1);

@@ -176,7 +176,21 @@ impl KeyHistory {
         };
         client.until_empty("restored ephemeral keys stay", ephemeral).await?;
         await_ready(client, prefix).await?;
-        let versions = read_versions(client, prefix).await?;
+
+        // A sweep records the removal of a key that ended before the cluster opened.
+        let swept = async || {
+            let versions = read_versions(client, prefix).await;
+            let versions = versions.map_err(|why| Error::new(Reason::Internal, why))?;
+            let is_unswept = |it: &KeyVersion| {
+                let newest = &of_key(&versions, &it.key)[0];
+                newest.ttl.is_some() || newest.lease.is_some()
+            };
+            if versions.iter().any(is_unswept) {
+                return Err(Error::new(Reason::NotServing, "an ended key has no removal"));
+            }
+            Ok(versions)
+        };
+        let versions = client.until_ok(prefix, swept).await?;
 
         for (key, model) in self.model.borrow().iter().filter(|(key, _)| key.starts_with(prefix)) {
             let stored = of_key(&versions, key);
