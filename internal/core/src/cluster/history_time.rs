@@ -11,7 +11,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::fields::{read_bool, read_many, read_text};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
@@ -247,21 +246,24 @@ impl TimeRecords {
 
     /// Reads what [`Self::put`] wrote. Returns `None` if it is malformed.
     pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
-        let epochs = read_many(cursor, |cursor| {
+        let epochs = (0..cursor.varint()?).map(|_| {
             Some(ClockEpoch {
                 number: cursor.varint()?,
                 start_ms: cursor.varint()?,
                 previous_end_ms: cursor.varint()?,
             })
-        })?;
-        let purges = read_many(cursor, |cursor| {
+        });
+        let epochs = epochs.collect::<Option<_>>()?;
+
+        let purges = (0..cursor.varint()?).map(|_| {
             Some(PurgeRecord {
-                prefix: read_text(cursor)?.to_owned(),
-                is_key: read_bool(cursor)?,
+                prefix: str::from_utf8(cursor.slice()?).ok()?.to_owned(),
+                is_key: cursor.u8().filter(|flag| *flag <= 1)? == 1,
                 removed_by: cursor.varint()?,
                 expires_ms: cursor.varint()?,
             })
-        })?;
+        });
+        let purges = purges.collect::<Option<_>>()?;
         Some(Self { epochs, purges }).filter(Self::is_valid)
     }
 }

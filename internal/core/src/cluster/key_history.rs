@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::history_time::TimeRecords;
 use super::{KeyPattern, KeyScope};
-use crate::command::fields::read_text;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
@@ -142,7 +141,7 @@ impl HistoryPolicy {
     /// Reads what [`Self::put`] wrote. Returns `None` if it is malformed.
     pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
         let id = cursor.varint()?;
-        let text = read_text(cursor)?;
+        let text = str::from_utf8(cursor.slice()?).ok()?;
         let mut policy = Self::new(id, text.into());
         policy.versions = cursor.varint()?.try_into().ok()?;
         policy.keep_seconds = cursor.varint()?.try_into().ok()?;

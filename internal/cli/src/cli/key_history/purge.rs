@@ -73,8 +73,8 @@ impl Purge {
         let purged = if let Some(prefix) = prefix {
             client.purge_history_prefix(prefix).await?
         } else {
-            let mut request = PurgeHistoryRequest::default();
-            request.key = self.key.unwrap_or_default();
+            let key = self.key.unwrap_or_default();
+            let request = PurgeHistoryRequest { key, ..PurgeHistoryRequest::default() };
             client.purge_history(request.into_released()).await?.purged.into()
         };
 
