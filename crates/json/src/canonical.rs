@@ -84,6 +84,33 @@ pub(crate) fn push_number(text: &[u8], out: &mut Vec<u8>) {
     });
 }
 
+/// Reverses [`push_number`], and appends the number as `0.DIGITSeEXPONENT`. `mask` is 0xff if the bytes
+/// are complemented, and otherwise 0. Returns `None` if they are cut off.
+pub(crate) fn decode_number(bytes: &[u8], mask: u8, out: &mut Vec<u8>) -> Option<()> {
+    let magnitude_mask = |sign: u8, mask: u8| if sign == NEGATIVE { !mask } else { mask };
+    let sign = bytes.first()? ^ mask;
+    if sign == ZERO {
+        out.push(b'0');
+        return Some(());
+    }
+
+    let mask = magnitude_mask(sign, mask);
+    let exponent_sign = bytes.get(1)? ^ mask;
+    let exponent_mask = magnitude_mask(exponent_sign, mask);
+    let (exponent, digits) = if exponent_sign == ZERO {
+        (&[][..], &bytes[2..])
+    } else {
+        let (count, rest) = bytes[2..].split_first_chunk()?;
+        rest.split_at_checked(u32::from_be_bytes(count.map(|it| it ^ exponent_mask)) as usize)?
+    };
+
+    out.extend_from_slice(if sign == NEGATIVE { b"-0." } else { b"0." });
+    out.extend(digits[..terminated_len(digits, mask)? - 1].iter().map(|digit| digit ^ mask));
+    out.extend_from_slice(if exponent_sign == NEGATIVE { b"e-0" } else { b"e0" });
+    out.extend(exponent.iter().map(|digit| (digit ^ exponent_mask) | b'0'));
+    Some(())
+}
+
 /// Encodes the sum of `shift` and a decimal integer of any length.
 fn push_exponent(text: &[u8], shift: i64, out: &mut Vec<u8>) {
     let (negative, digits) = split_sign(text);

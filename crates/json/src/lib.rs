@@ -62,8 +62,8 @@ pub use parts::select_fields;
 pub use patch::{Limits, Patch, add};
 pub use pointer::{Pointer, elements, is_container, project, select};
 pub use sort_key::{
-    SORT_KEY_BYTES_MAX, SORT_KEY_END, SORT_KEY_OVERFLOW, is_exact_sort_key, push_sort_key,
-    sort_key_len,
+    SORT_KEY_BYTES_MAX, SORT_KEY_END, SORT_KEY_OVERFLOW, is_exact_sort_key,
+    push_number_of_sort_key, push_sort_key, sort_key_len,
 };
 pub use time::is_time;
 

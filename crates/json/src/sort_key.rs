@@ -93,6 +93,17 @@ pub fn is_exact_sort_key(key: &[u8]) -> bool {
     matches!(kind, Some(MISSING..=STRINGS | HASHED)) && key.len() < SORT_KEY_BYTES_MAX
 }
 
+/// Appends a JSON text of the number that has the sort key `key`, or nothing for a value of another
+/// type. Returns `None` if the key of a number may be truncated, or is malformed.
+pub fn push_number_of_sort_key(key: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let (&kind, content) = key.split_first()?;
+    let mask = direction_mask(kind);
+    if kind ^ mask != NUMBERS {
+        return Some(());
+    }
+    is_exact_sort_key(key).then(|| canonical::decode_number(content, mask, out))?
+}
+
 /// Returns the mask whose XOR makes the bytes of a key with this type byte ascending.
 fn direction_mask(kind: u8) -> u8 {
     if kind < 0x80 { 0 } else { 0xff }
@@ -248,6 +259,28 @@ mod tests {
             assert!(low < high && !high.starts_with(&low), "{pair:?}");
         }
         assert_eq!(key("1"), key("10e-1"));
+    }
+
+    #[test]
+    fn numbers_are_recovered_from_keys_in_both_directions() {
+        for part in
+            ASCENDING.into_iter().chain(["0.25", "-0.025", "120", "-1e-99999999999999999999"])
+        {
+            let mut descending = key(part);
+            canonical::complement(&mut descending);
+
+            for stored in [key(part), descending] {
+                let mut text = Vec::new();
+                push_number_of_sort_key(&stored, &mut text).expect(part);
+                let text = String::from_utf8(text).expect("ASCII");
+                let is_number = key(part)[0] == NUMBERS;
+                assert!(
+                    if is_number { key(&text) == key(part) } else { text.is_empty() },
+                    "{part}"
+                );
+            }
+        }
+        assert_eq!(push_number_of_sort_key(&key(&"7".repeat(300)), &mut Vec::new()), None);
     }
 
     #[test]

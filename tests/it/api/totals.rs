@@ -44,6 +44,70 @@ async fn totals_are_the_same_with_every_plan_and_interface() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn index_with_all_fields_gives_the_same_totals_from_few_documents() {
+    let (node, client) = orders().await;
+    let long = |end: char| format!("\"{}{end}\"", "x".repeat(300));
+    let groups = [
+        "1.0",
+        "1",
+        r#""\u0041""#,
+        r#""a""#,
+        r#""A""#,
+        "null",
+        "[1]",
+        "[2]",
+        &long('a'),
+        &long('b'),
+    ];
+    let numbers = ["-0.025", "1.50", "12e3", "0", r#""7""#, "[3]", "-1e-30"];
+
+    let mut stub = node.client().await;
+    for position in 0..350 {
+        // The first document of a group in key order does not have its first entry.
+        let group = if position < 100 { groups[position % 10] } else { groups[position % 6] };
+        let document = format!(
+            r#"{{"s":{},"g":{group},"n":{}}}"#,
+            position % 7 / 6,
+            numbers[position / 2 % 7]
+        );
+        stub.put(crate::support::node::put(format!("c/{position:03}"), document))
+            .await
+            .expect("stored");
+    }
+
+    let filter = [json!({"pointer": "/s", "equal": 0})];
+    let request = json!({"prefix": "c/", "filter": filter, "fields": ["/n"], "explain": true});
+    let mut requests = [request.clone(), request.clone(), request];
+    requests[1]["groupBy"] = json!("/g");
+    requests[2] = requests[1].clone();
+    requests[2]["ignoreCase"] = json!(["/g"]);
+
+    let mut scanned = Vec::new();
+    for request in &requests {
+        scanned.push(aggregate(&client, request).await.expect("totals")["groups"].take());
+    }
+
+    // Each index with the most documents that each request may read. A folded field loses the case.
+    for (fields, documents_max) in [
+        (["/s", "/g", "/n"], [0, 100, 100]),
+        (["/s", "-/n", "-/g"], [0, 100, 100]),
+        (["/s", "nocase(/g)", "-/n"], [0, 700, 100]),
+    ] {
+        client.build(&json!({"name": "covering", "prefix": "c/", "fields": fields})).await;
+        for ((request, expected), documents_max) in requests.iter().zip(&scanned).zip(documents_max)
+        {
+            let totals = aggregate(&client, request).await.expect("totals");
+            assert_eq!(totals["groups"], *expected, "{fields:?} {request}");
+
+            let documents: u64 =
+                totals["plan"]["rowsExamined"].as_str().expect("a count").parse().expect("digits");
+            assert!(documents <= documents_max, "{fields:?} {request} read {documents} documents");
+        }
+        client.send("DELETE indexes/covering", &Value::Null).await.expect("dropped");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_carries_the_totals_of_its_own_request_and_snapshot() {
     let node = TestNode::start().await;
     let client = RestClient::of(&node);

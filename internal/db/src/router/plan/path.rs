@@ -34,6 +34,8 @@ pub(in crate::router) struct AccessPath<'a> {
 pub(in crate::router) struct Entry<'e> {
     /// The document's sort key in the query's ordering, if the path streams.
     pub(in crate::router) sort_key: &'e [u8],
+    /// The sort keys of all fields of the index.
+    pub(in crate::router) term: &'e [u8],
     /// The document's key without the scope.
     pub(in crate::router) key: &'e [u8],
     /// False if the entry shows that its document is not a result.
@@ -97,6 +99,7 @@ impl AccessPath<'_> {
 
         Some(Entry {
             sort_key: &entry[range.leading_bytes..entry.len() - rest.len()],
+            term: &entry[..entry.len() - rest.len()],
             key: rest,
             passes: passes && (self.spans_scope() || self.keys.contains(rest)),
         })

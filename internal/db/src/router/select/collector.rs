@@ -7,7 +7,7 @@ use super::shortlist::Shortlist;
 use super::stream::Stream;
 use crate::error::Result;
 use crate::router::merge::ReadItem;
-use crate::router::plan::AccessPath;
+use crate::router::plan::{AccessPath, Entry};
 use crate::shard::{
     DOCUMENT_COST, DocumentFetcher, MeteredScan, SEEK_COST, ScannedDocument, ScannedRow,
     document_rows,
@@ -191,7 +191,7 @@ impl IndexInput<'_> {
         }
 
         let direction = context.query.direction();
-        self.entries.step(|key, is_exact| {
+        self.entries.step(|Entry { key, .. }, is_exact| {
             let position = Position::new(&[], path.scope, key);
             self.undecided += u64::from(!is_exact && context.selection.order.is_none());
 

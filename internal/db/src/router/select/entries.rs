@@ -64,15 +64,15 @@ impl<'a> PathScan<'a> {
         self.current.is_none() && self.unread.is_empty()
     }
 
-    /// Does a bounded amount of work. If that finds an entry that passes, calls `visit` with its key
-    /// without the scope, and with true if its document certainly passes the filter.
+    /// Does a bounded amount of work. If that finds an entry that passes, calls `visit` with it,
+    /// and with true if its document certainly passes the filter.
     #[inline]
-    pub(super) fn step(&mut self, visit: impl FnOnce(&[u8], bool) -> Result<()>) -> Result<()> {
+    pub(super) fn step(&mut self, visit: impl FnOnce(Entry<'_>, bool) -> Result<()>) -> Result<()> {
         let Some(scan) = &mut self.current else { return self.open_next_range() };
 
         let is_exact = scan.range.is_exact;
         match scan.next()? {
-            Some(entry) if entry.passes => visit(entry.key, is_exact)?,
+            Some(entry) if entry.passes => visit(entry, is_exact)?,
             Some(_) => {}
             None => self.current = None,
         }

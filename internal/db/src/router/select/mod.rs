@@ -133,8 +133,9 @@ fn read(
 fn fill<'a>(page: &mut ReadPage, shards: &'a [Context<'a>]) -> Result<Option<UsedPaths<'a>>> {
     let Some(first) = shards.first() else { return Ok(Some(Vec::new())) };
     match tally::count(shards)? {
-        Outcome::Counted(matches, paths) => {
+        Outcome::Counted { matches, totals, paths } => {
             page.counted = matches;
+            page.totals = totals;
             return Ok(Some(paths));
         }
         Outcome::Abandoned => return Ok(None),

@@ -12,6 +12,7 @@
 mod aggregation;
 mod cell;
 mod decimal;
+mod entries;
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
 mod sum;
@@ -28,6 +29,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use self::aggregation::Aggregation;
 use self::aggregation::VALUE_BYTES_MAX;
 use self::cell::{Cell, FieldSummary};
+pub(super) use self::entries::EntryTotals;
 pub use self::token::TotalsToken;
 use super::merge::ReadPage;
 use crate::error::{Error, Reason, Result};
