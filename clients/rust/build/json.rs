@@ -14,8 +14,9 @@ pub(crate) fn generate(files: &FileDescriptorSet, paths: &[String]) -> io::Resul
         // Emit fields that have their default value, because responses would otherwise omit
         // `{"deleted": false}` and `"items": []`. Unknown fields in requests are still errors.
         .emit_fields()
-        // Sessions are not exposed over REST, and google.protobuf.Any has no JSON form here.
+        // Sessions and pipelines are not exposed over REST, and google.protobuf.Any has no JSON form here.
         .exclude([".kvstore.v1.SessionRequest", ".kvstore.v1.SessionResponse"])
+        .exclude([".kvstore.v1.PipelineResponse", ".kvstore.v1.PipelinedResult"])
         .exclude([RANGE_RESPONSE])
         .generate(paths, |_| Ok(Vec::<u8>::new()))?;
     Ok(packages.into_iter().flat_map(|(_, code)| code).collect())

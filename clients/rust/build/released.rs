@@ -111,6 +111,7 @@ impl Record {
                 self.lists(&package, &name, rpc.name()) || !(is_closed || rpc.server_streaming())
             });
         }
+        comments.retain(&[SERVICES], &mut file.service, |service| !service.method.is_empty());
     }
 }
 

@@ -12,7 +12,7 @@ use tonic::{Request, Streaming};
 use crate::api::grpc::Reply;
 use crate::api::{self, AuthLayer, ClusterAdmin, NodeContext, ResponseStream};
 use crate::prelude::*;
-use crate::proto::v1::{self, ScanRequest, SessionRequest, WatchRequest};
+use crate::proto::v1::{self, PipelineRequest, ScanRequest, SessionRequest, WatchRequest};
 use crate::router::Router;
 use crate::telemetry::Metrics;
 use crate::types::RequestLimits;

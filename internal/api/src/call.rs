@@ -92,6 +92,11 @@ impl Call {
         }
     }
 
+    /// Makes the timeout begin `elapsed` earlier.
+    pub(super) fn backdated(self, elapsed: Duration) -> Self {
+        Self { deadline: self.deadline.checked_sub(elapsed).unwrap_or(self.deadline), ..self }
+    }
+
     /// Attaches the tracker that counts the call's responses against the client's memory budget.
     pub fn charged_to(self, memory: CallMemory) -> Self {
         Self { memory, ..self }

@@ -123,6 +123,7 @@ pub(super) fn cors_layer(origins: &[String]) -> CorsLayer {
             name("grpc-status-details-bin"),
             name("accept-patch"),
             name(lock_ttl::HEADER),
+            name(crate::grpc::pipeline::OFFER_HEADER),
             header::ETAG,
             header::LINK,
             header::RETRY_AFTER,

@@ -163,6 +163,8 @@ struct Inner {
     audit: Arc<Audit>,
     cluster: Arc<dyn ClusterAdmin>,
     serving: AtomicBool,
+    /// Set once the cluster version is known to allow pipelining. It is never lowered.
+    offers_pipelining: AtomicBool,
     traffic: Arc<TrafficGate>,
     stopping: CancellationToken,
     /// Limits concurrent Watch and Poll calls.
@@ -198,6 +200,7 @@ impl Api {
             audit,
             cluster,
             serving,
+            offers_pipelining: AtomicBool::new(false),
             traffic: TrafficGate::new(&stopping),
             stopping,
             watchers,

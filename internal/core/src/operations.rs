@@ -91,6 +91,12 @@ macro_rules! operation_table {
                 }
                 streaming {}
             }
+            service pipeline_service_server::PipelineService {
+                unary {}
+                streaming {
+                    Pipeline    pipeline(PipelineRequest) -> PipelineResponse           [Known, Unmetered] PipelineStream;
+                }
+            }
         }
     };
 }
@@ -145,6 +151,13 @@ macro_rules! define_rpcs {
                         Some(Self::$rpc)
                     })*)*)*
                     _ => None,
+                }
+            }
+
+            /// Returns the gRPC path.
+            pub const fn path(self) -> &'static str {
+                match self {
+                    $($($(Self::$rpc => concat!("/kvstore.v1.", stringify!($service), "/", stringify!($rpc)),)*)*)*
                 }
             }
 

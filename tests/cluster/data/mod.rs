@@ -6,6 +6,7 @@ pub(crate) mod large_writes;
 mod lists;
 mod locks;
 mod patches;
+mod pipelines;
 mod queries;
 mod sessions;
 pub(crate) mod transfers;

@@ -7,6 +7,7 @@ mod expiry;
 mod history_policies;
 mod indexes;
 mod interfaces;
+mod pipeline;
 mod query_input;
 mod query_options;
 mod rest;

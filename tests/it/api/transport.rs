@@ -130,6 +130,7 @@ async fn reflection_lists_the_services_in_both_versions() {
     for wanted in [
         "kvstore.v1.KvService",
         "kvstore.v1.PastStateService",
+        "kvstore.v1.PipelineService",
         "kvstore.v1.QueryService",
         "kvstore.v1.AggregationService",
         "kvstore.v1.UsageService",

@@ -26,12 +26,13 @@ use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
 use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::past_state_service_server::PastStateServiceServer;
+use crate::proto::v1::pipeline_service_server::PipelineServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::proto::v1::usage_service_server::UsageServiceServer;
 use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "",
     KvServiceServer::<Api>::NAME,
     QueryServiceServer::<Api>::NAME,
@@ -39,6 +40,7 @@ const NAMES: [&str; 13] = [
     UsageServiceServer::<Api>::NAME,
     HistoryServiceServer::<Api>::NAME,
     PastStateServiceServer::<Api>::NAME,
+    PipelineServiceServer::<Api>::NAME,
     admin::admin_service_server::SERVICE_NAME,
     admin::maintenance_service_server::SERVICE_NAME,
     admin::etcd_admin_service_server::SERVICE_NAME,

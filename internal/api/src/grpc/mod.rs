@@ -5,7 +5,7 @@
 //! `routes` and `direct` assemble the services of the gRPC port, `session` multiplexes requests over a
 //! bidirectional stream, and `health` implements `grpc.health.v1`. `messages` and `buffers` bound
 //! the memory that tonic uses, and `encoded` and `range` send responses that are already encoded.
-//! `ordering` orders a session's operations.
+//! `ordering` orders a session's operations, and `pipeline` runs unary calls that share a message.
 
 pub mod buffers;
 pub(super) mod direct;
@@ -13,6 +13,7 @@ pub mod encoded;
 pub(super) mod health;
 mod messages;
 mod ordering;
+pub(super) mod pipeline;
 mod range;
 pub mod routes;
 pub mod session;
@@ -20,10 +21,12 @@ pub mod session;
 use futures::TryStreamExt as _;
 use kvstore_internal_core::operations::Rpc;
 use kvstore_internal_net::grpc_methods;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::buffers::{RequestStream, ResponseStream, streaming};
 use self::encoded::streaming_encoded;
+use self::pipeline::pipeline;
 use self::session::Session;
 use super::call::{self, Call};
 use super::memory::CallMemory;
@@ -32,7 +35,8 @@ use super::{Api, status};
 use crate::compat::lock_ttl;
 use crate::error::Error;
 use crate::proto::v1::{
-    self, ScanRequest, ScanResponse, SessionRequest, SessionResponse, WatchRequest, WatchResponse,
+    self, PipelineRequest, ScanRequest, ScanResponse, SessionRequest, SessionResponse,
+    WatchRequest, WatchResponse,
 };
 
 /// The largest buffer that a scan or a session keeps between messages. It is large enough for a
@@ -96,6 +100,9 @@ fn with_headers<T>(api: &Api, rpc: Rpc, message: T) -> Response<T> {
     {
         let ttl = lock_ttl::seconds(election_timeout);
         response.metadata_mut().insert(lock_ttl::HEADER, ttl.into());
+    }
+    if pipeline::carries(rpc) && api.offers_pipelining() {
+        response.metadata_mut().insert(pipeline::OFFER_HEADER, MetadataValue::from_static("1"));
     }
     response
 }

@@ -18,6 +18,7 @@ use tower::Service;
 use super::buffers::{RenewedEncoder, SharedRequests};
 use super::encoded::EncodedResponse;
 use super::messages::RequestMessages;
+use super::pipeline;
 use super::range::RangeRoute;
 use crate::grpc::health::HealthService;
 use crate::middleware::admission::streams_requests;
@@ -27,6 +28,7 @@ use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
 use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::past_state_service_server::PastStateServiceServer;
+use crate::proto::v1::pipeline_service_server::PipelineServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::proto::v1::usage_service_server::UsageServiceServer;
 use crate::telemetry::Health;
@@ -62,16 +64,20 @@ pub fn kv_service(
 /// Returns all gRPC services except the admin services.
 pub fn public_services(api: &Api, health: Arc<Health>) -> Routes {
     let bounds = Bounds::of(api);
+    let pipeline_bounds = Bounds { request_bytes: pipeline::REQUEST_BYTES_MAX, ..bounds.clone() };
 
     // The generated servers have the same methods, but no common trait.
     macro_rules! data_service {
-        ($server:ident) => {{
+        ($server:ident) => {
+            data_service!($server, bounds)
+        };
+        ($server:ident, $bounds:ident) => {{
             let server = $server::new(api.clone())
-                .max_decoding_message_size(bounds.request_bytes)
-                .max_encoding_message_size(bounds.response_bytes)
+                .max_decoding_message_size($bounds.request_bytes)
+                .max_encoding_message_size($bounds.response_bytes)
                 .accept_compressed(CompressionEncoding::Gzip)
                 .accept_compressed(CompressionEncoding::Zstd);
-            EpochService { inner: bounds.around(server), api: api.clone() }
+            EpochService { inner: $bounds.around(server), api: api.clone() }
         }};
     }
 
@@ -82,7 +88,8 @@ pub fn public_services(api: &Api, health: Arc<Health>) -> Routes {
         .add_service(data_service!(AggregationServiceServer))
         .add_service(data_service!(UsageServiceServer))
         .add_service(data_service!(HistoryServiceServer))
-        .add_service(data_service!(PastStateServiceServer));
+        .add_service(data_service!(PastStateServiceServer))
+        .add_service(data_service!(PipelineServiceServer, pipeline_bounds));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
     routes.routes()
 }

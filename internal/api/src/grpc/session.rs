@@ -296,7 +296,7 @@ impl Session {
     /// Reads one key. Returns the response unless the read has to wait.
     #[inline]
     fn start_get(&mut self, id: u64, get: GetRequest) -> Option<SessionResponse> {
-        match self.api.get_now(get, &self.caller, &self.memory) {
+        match self.api.get_now(get, &self.caller, &self.memory, usize::MAX) {
             Ok(GetAttempt::Done(response)) => {
                 self.running = None;
                 Some(respond(id, Ok(session_response::Result::Get(response))))

@@ -400,15 +400,28 @@ impl Api {
 
     /// Reads one key.
     pub async fn get(&self, request: GetRequest, call: Call) -> Result<GetResponse> {
-        match self.get_now(request, &call.caller, &call.memory)? {
+        match self.get_now(request, &call.caller, &call.memory, usize::MAX)? {
             GetAttempt::Done(response) => Ok(response),
             GetAttempt::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
         }
     }
 
+    /// Reads one key. Returns `None`, and records no call, if its value exceeds `bytes_max`.
+    pub(super) async fn get_small(
+        &self,
+        request: GetRequest,
+        call: Call,
+        bytes_max: usize,
+    ) -> Result<Option<GetResponse>> {
+        match self.get_now(request, &call.caller, &call.memory, bytes_max)? {
+            GetAttempt::Done(response) => Ok(Some(response)),
+            GetAttempt::Wait(read) => Box::pin(self.get_fresh_up_to(read, call, bytes_max)).await,
+        }
+    }
+
     /// Reads one key, if that is possible without waiting for a quorum or for memory. The response
     /// is not counted against the memory budget, so the caller must pass it to the transport
-    /// without waiting.
+    /// without waiting. A value above `bytes_max` is left to the waiting read.
     ///
     /// The call chain down to the engine is `#[inline]`, because each call would otherwise copy the
     /// document.
@@ -418,6 +431,7 @@ impl Api {
         request: GetRequest,
         caller: &Caller,
         memory: &CallMemory,
+        bytes_max: usize,
     ) -> Result<GetAttempt> {
         let started = std::time::Instant::now();
         let GetRequest { key, consistency, pointer } = request;
@@ -429,7 +443,7 @@ impl Api {
             let pointer = pointer.as_deref().map(|text| self.get_pointer(text)).transpose()?;
             let router = self.router(allow(caller, Permission::Read(&key))?);
             Ok(match router.read_key_now(key.as_bytes(), freshness)? {
-                Poll::Ready(document) if has_memory_for(document.as_ref(), memory) => {
+                Poll::Ready(document) if fits(document.as_ref(), memory, bytes_max) => {
                     Ok(found(document, pointer.as_deref())?)
                 }
                 _ => Err((freshness, pointer)),
@@ -449,22 +463,33 @@ impl Api {
     /// Reads one key, after waiting until the read can be served at the requested consistency
     /// level.
     pub(super) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
+        let response = self.get_fresh_up_to(read, call, usize::MAX).await?;
+        Ok(response.expect("no value exceeds the limit"))
+    }
+
+    async fn get_fresh_up_to(
+        &self,
+        read: WaitingGet,
+        call: Call,
+        bytes_max: usize,
+    ) -> Result<Option<GetResponse>> {
         let WaitingGet { key, pointer, freshness, started } = read;
         let response = async {
             let router = self.router(allow(&call.caller, Permission::Read(&key))?);
             let mut document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
             let bytes = value_bytes(document.as_ref());
-            if !call.memory.try_reserve_response(bytes) {
+            if bytes <= bytes_max && !call.memory.try_reserve_response(bytes) {
                 // The value's size is known only after reading it. Drop the value while waiting for
                 // that much memory, and then read the key again.
                 drop(document);
                 call.memory.reserve_response(bytes, call.deadline).await?;
                 document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
             }
-            found(document, pointer.as_deref())
+            let is_small = value_bytes(document.as_ref()) <= bytes_max;
+            is_small.then(|| found(document, pointer.as_deref())).transpose()
         };
-        let response = response.await;
-        self.end_get(key, &call.caller, started, response)
+        let response = response.await.transpose();
+        response.map(|response| self.end_get(key, &call.caller, started, response)).transpose()
     }
 
     /// Records a completed read, and moves the key into the response.
@@ -643,10 +668,11 @@ fn value_bytes(document: Option<&ReadDocument>) -> usize {
     document.map_or(0, |document| document.value.bytes().len())
 }
 
-/// True if a response with `document` fits into the client's share of memory.
+/// True if `document` has at most `bytes_max` bytes, and fits into the client's share of memory.
 #[inline]
-fn has_memory_for(document: Option<&ReadDocument>, memory: &CallMemory) -> bool {
-    memory.fits_response(value_bytes(document))
+fn fits(document: Option<&ReadDocument>, memory: &CallMemory, bytes_max: usize) -> bool {
+    let bytes = value_bytes(document);
+    bytes <= bytes_max && memory.fits_response(bytes)
 }
 
 /// Builds a response with an empty key, which the caller fills in.

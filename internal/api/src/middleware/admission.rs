@@ -19,6 +19,7 @@ use http::{HeaderMap, Request, Response, Version, header};
 use http_body::Body as HttpBody;
 use kvstore_internal_core::operations::{OperationClass, Rpc, is_service_path};
 use pin_project_lite::pin_project;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -30,7 +31,7 @@ use super::response::ChargedBody;
 use super::slow_body::DeadlineBody;
 use super::stream_slots::StreamSlots;
 use crate::access::Caller;
-use crate::budget::{Budget, Charge, ClientId, Share};
+use crate::budget::{Account, Budget, Charge, ClientId, Share};
 use crate::call::ClientDeadline;
 use crate::error::Error;
 use crate::etcd::paths as etcd;
@@ -41,6 +42,9 @@ use crate::{rest, status};
 
 /// The gRPC path of `Session`.
 pub const SESSION: &str = "/kvstore.v1.KvService/Session";
+
+/// The gRPC path of `Pipeline`.
+pub(crate) const PIPELINE: &str = "/kvstore.v1.PipelineService/Pipeline";
 
 /// Memory that a stream of requests, such as a session, may use for buffers: its HTTP/2 receive
 /// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
@@ -155,6 +159,12 @@ impl InFlight {
         };
         Ok(AdmittedCall { _slot: slot, memory, connection })
     }
+
+    /// Returns what the calls of the pipeline request `admitted` are admitted with.
+    fn call_admission(&self, admitted: &AdmittedCall) -> Option<CallAdmission> {
+        let requests = self.requests.account(admitted.memory.account()?.client());
+        Some(CallAdmission { requests, arrived: Instant::now() })
+    }
 }
 
 #[easy_ext::ext(InFlightAdmissionExt)]
@@ -180,7 +190,7 @@ enum BudgetClass {
     /// A key/value call, which takes client memory and counts as an in-flight request.
     Counted,
     /// A call that uses client memory but does not count as an in-flight request. Sessions and
-    /// watches have their own limits.
+    /// watches have their own limits, and a pipeline counts each of its calls.
     Uncounted,
     /// A long-lived call of the etcd port, which also takes one of its connection's stream slots.
     EtcdStream,
@@ -195,7 +205,7 @@ impl BudgetClass {
         if is_service_path(path) || path.starts_with("/api/") {
             let class = Rpc::from_path(path).map(Rpc::class);
             return Some(match path {
-                SESSION | paths::WATCH | paths::POLL => Self::Uncounted,
+                SESSION | PIPELINE | paths::WATCH | paths::POLL => Self::Uncounted,
                 _ if class == Some(OperationClass::Waiting) => Self::Uncounted,
                 _ if paths::is_for_admins(path) => Self::Administration,
                 _ => Self::Counted,
@@ -241,6 +251,21 @@ struct AdmittedCall {
     _slot: Option<Charge>,
     memory: CallMemory,
     connection: Arc<ClientConnection>,
+}
+
+/// Admits the calls that share a pipeline request. Attached to that request.
+#[derive(Debug, Clone)]
+pub(crate) struct CallAdmission {
+    requests: Arc<Account>,
+    /// When the request's headers arrived, which starts the calls' timeouts.
+    pub(crate) arrived: Instant,
+}
+
+impl CallAdmission {
+    /// Counts one call as a request in flight, or fails with OVERLOADED.
+    pub(crate) fn take_slot(&self) -> Result<Charge, Error> {
+        self.requests.charge(1, Share::SevenEighths)
+    }
 }
 
 /// A tower layer that adds admission control to a service.
@@ -291,6 +316,12 @@ where
         };
 
         request.extensions_mut().insert(admitted.memory.clone());
+        if request.uri().path() == PIPELINE
+            && let Some(calls) = self.in_flight.call_admission(&admitted)
+        {
+            request.extensions_mut().insert(calls);
+        }
+
         let request = if request.uri().path() == SESSION {
             // A session handles shutdown itself.
             match request.extensions_mut().remove::<ConnectionDraining>() {

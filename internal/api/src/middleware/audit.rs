@@ -113,6 +113,11 @@ impl AuditedCall {
         self.action = action(method, self.uri.path());
     }
 
+    /// Returns the details of a call of the gRPC method `path` that arrived within this request.
+    pub(crate) fn of_inner_call(&self, path: &'static str) -> Self {
+        Self { uri: Uri::from_static(path), ..self.clone() }
+    }
+
     pub(crate) fn set_target(&mut self, target: &str) {
         self.target = target.chars().take(TARGET_MAX).collect();
     }

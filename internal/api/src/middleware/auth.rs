@@ -48,7 +48,7 @@ use crate::admin::authorize::permission_of;
 use crate::error::{Error, Reason, Result};
 use crate::etcd::{self, paths::is_etcd_path};
 use crate::middleware::admin_call::{AdminCall, AdminFuture};
-use crate::middleware::admission::{SESSION, refused};
+use crate::middleware::admission::{PIPELINE, SESSION, refused};
 use crate::middleware::audit::{
     Audit, AuditedCall, admin_method, admin_operation, denial_of, refused_key,
 };
@@ -191,6 +191,7 @@ fn admit(
     caller: &Caller,
     required: RequiredRole,
     connection: &Connection,
+    path: &str,
 ) -> Result<Option<CallPermit>> {
     // Monitoring must work without a quorum, and peer traffic is needed to regain one.
     if matches!(required, RequiredRole::Known | RequiredRole::Admin) {
@@ -207,7 +208,9 @@ fn admit(
             return Err(Error::new(Reason::NotAllowed, message));
         }
     }
-    caller.enter(|| SystemClock.steady())
+
+    // The calls of a pipeline are limited one by one.
+    if path == PIPELINE { Ok(None) } else { caller.enter(|| SystemClock.steady()) }
 }
 
 /// Explains a missing credential if the client has a valid certificate that no user is bound to. The
@@ -325,7 +328,7 @@ where
             Ok(caller) => caller,
             Err(error) => return refuse(None, &asked, &error),
         };
-        let running = match admit(access, &caller, required, connection) {
+        let running = match admit(access, &caller, required, connection, request.uri().path()) {
             Ok(running) => running,
             Err(error) => {
                 let error = with_remedy(error, access, connection, &mut asked);
@@ -333,7 +336,7 @@ where
             }
         };
         let is_guarded = connection.is_guarded;
-        if request.uri().path() == SESSION {
+        if matches!(request.uri().path(), SESSION | PIPELINE) {
             request.extensions_mut().insert(asked.clone());
         }
         if is_etcd_path(request.uri().path()) {

@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use crate::is_etcd_path;
+use crate::middleware::admission::PIPELINE;
 use crate::middleware::audit;
 use crate::telemetry::Tracer;
 use crate::telemetry::traces::current::{Call, InCall};
@@ -72,18 +73,24 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<B>) -> Self::Future {
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let (headers, path) = (request.headers(), request.uri().path());
-        let parent = only(headers, TRACE_PARENT).and_then(|it| Parent::parse(it.as_bytes()));
-        let named = || TraceId::from_hex(only(headers, REQUEST_ID)?.as_bytes());
-        let id = parent.map(|parent| parent.trace).or_else(named);
-        let (call, running) = if is_of_api(path) && self.tracer.samples(parent.as_ref()) {
-            let (call, running) = begin(&self.tracer, &request, id, parent.as_ref());
-            (call, Some(running))
-        } else {
-            (Call::new(id, None), None)
-        };
+        let origin = TraceOrigin::of(headers);
+        let is_pipeline = path == PIPELINE;
+        let (call, running) =
+            if is_of_api(path) && !is_pipeline && self.tracer.samples(origin.parent.as_ref()) {
+                origin.begin(&self.tracer, origin.state(headers), span_name(&request))
+            } else {
+                (Call::new(origin.id, None), None)
+            };
         let stream = is_stream(path).then(|| Call::new(Some(call.id()), None));
+
+        if is_pipeline {
+            let state = origin.state(headers);
+            let tracer = CallTracer { tracer: self.tracer.clone(), origin, state };
+            request.extensions_mut().insert(tracer);
+        }
+
         let call = stream.clone().unwrap_or(call);
         let answer = call.run(|| self.inner.call(request));
         let inner = call.scope(answer);
@@ -91,28 +98,61 @@ where
     }
 }
 
-/// Begins the span of a sampled call.
-fn begin<B>(
-    tracer: &Tracer,
-    request: &Request<B>,
+/// The trace that a request names.
+#[derive(Clone, Copy, Default)]
+struct TraceOrigin {
     id: Option<TraceId>,
-    parent: Option<&Parent>,
-) -> (Call, ActiveSpan) {
-    let trace = id.unwrap_or_else(TraceId::random);
-    // `tracestate` is meaningless without a valid `traceparent`.
-    let state = parent.map(|_| {
-        let values = request.headers().get_all(TRACE_STATE);
-        read_state(values.iter().map(HeaderValue::as_bytes))
-    });
-    let place = TraceContext { trace, span: SpanId::random(), state: state.unwrap_or_default() };
+    parent: Option<Parent>,
+}
+
+impl TraceOrigin {
+    fn of(headers: &HeaderMap) -> Self {
+        let parent = only(headers, TRACE_PARENT).and_then(|it| Parent::parse(it.as_bytes()));
+        let named = || TraceId::from_hex(only(headers, REQUEST_ID)?.as_bytes());
+        Self { id: parent.map(|parent| parent.trace).or_else(named), parent }
+    }
+
+    /// Returns the `tracestate`, which is meaningless without a valid `traceparent`.
+    fn state(&self, headers: &HeaderMap) -> String {
+        let read = |_| read_state(headers.get_all(TRACE_STATE).iter().map(HeaderValue::as_bytes));
+        self.parent.map(read).unwrap_or_default()
+    }
+
+    /// Begins the span of a sampled call.
+    fn begin(&self, tracer: &Tracer, state: String, name: String) -> (Call, Option<ActiveSpan>) {
+        let trace = self.id.unwrap_or_else(TraceId::random);
+        let place = TraceContext { trace, span: SpanId::random(), state };
+        let running = tracer.begin(place.clone(), self.parent.map(|parent| parent.span), name);
+        (Call::new(Some(trace), Some(Arc::new(place))), Some(running))
+    }
+}
+
+/// Traces the calls that share a pipeline request, which has no span itself. Attached to that request.
+#[derive(Clone, Default)]
+pub(crate) struct CallTracer {
+    tracer: Tracer,
+    origin: TraceOrigin,
+    state: String,
+}
+
+impl CallTracer {
+    /// Returns the context of one call of the gRPC method `path`, and its span if it is sampled.
+    pub(crate) fn begin(&self, path: &str) -> (Call, Option<ActiveSpan>) {
+        if self.tracer.samples(self.origin.parent.as_ref()) {
+            self.origin.begin(&self.tracer, self.state.clone(), path[1..].to_owned())
+        } else {
+            (Call::new(self.origin.id, None), None)
+        }
+    }
+}
+
+fn span_name<B>(request: &Request<B>) -> String {
     let path = audit::method(request.uri());
-    let name = match path.strip_prefix("/kvstore.") {
-        Some(method) => format!("kvstore.{method}"),
-        None if is_etcd_path(&path) => path[1..].to_owned(),
-        None => format!("{} {path}", request.method()),
-    };
-    let running = tracer.begin(place.clone(), parent.map(|parent| parent.span), name);
-    (Call::new(Some(trace), Some(Arc::new(place))), running)
+    if path.starts_with("/kvstore.") || is_etcd_path(&path) {
+        path[1..].to_owned()
+    } else {
+        format!("{} {path}", request.method())
+    }
 }
 
 /// Returns a header's value if the header occurs exactly once.
@@ -183,10 +223,16 @@ fn record_status(running: &mut ActiveSpan, answer: &Response<Body>) {
 
 /// Records the status in gRPC headers or trailers.
 fn record_grpc_status(running: &mut ActiveSpan, headers: &HeaderMap) {
-    let Some(status) = Status::from_header_map(headers) else { return };
-    running.tell("rpc.grpc.status_code", AttributeValue::Number(i32::from(status.code()).into()));
+    if let Some(status) = Status::from_header_map(headers) {
+        record_grpc_code(running, status.code());
+    }
+}
+
+/// Records a gRPC status code, and marks the span as failed if the server is at fault.
+pub(crate) fn record_grpc_code(running: &mut ActiveSpan, code: Code) {
+    running.tell("rpc.grpc.status_code", AttributeValue::Number(i32::from(code).into()));
     if matches!(
-        status.code(),
+        code,
         Code::Unknown
             | Code::DeadlineExceeded
             | Code::Unimplemented
@@ -319,6 +365,27 @@ mod tests {
         let span = queue.try_recv().expect("the stream is over");
         assert_eq!(span.name, "kvstore.v1.KvService/Scan");
         assert_eq!(span.place.trace.to_string(), TRACE);
+    }
+
+    #[tokio::test]
+    async fn pipeline_has_a_span_for_each_call_and_none_itself() {
+        let dropped = IntCounter::new("dropped", "spans").expect("a name");
+        let (tracer, mut queue) = Tracer::new(u64::MAX, dropped);
+        let run_two = |request: Request<()>| async move {
+            let tracer: &CallTracer = request.extensions().get().expect("a tracer");
+            drop(
+                ["/kvstore.v1.KvService/Get", "/kvstore.v1.KvService/Put"]
+                    .map(|it| tracer.begin(it)),
+            );
+            Ok::<_, Infallible>(Response::new(Body::empty()))
+        };
+        let Ok(_) =
+            TraceLayer(tracer).layer(service_fn(run_two)).oneshot(request(PIPELINE, &[])).await;
+
+        let spans: Vec<_> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
+        let names: Vec<_> = spans.iter().map(|span| &*span.name).collect();
+        assert_eq!(names, ["kvstore.v1.KvService/Get", "kvstore.v1.KvService/Put"]);
+        assert_ne!(spans[0].place.trace, spans[1].place.trace);
     }
 
     #[tokio::test]

@@ -130,6 +130,8 @@ pub enum Capability {
     ConsistentHistory,
     /// A quota judges a transaction by the sum of its operations.
     QuotaBalances,
+    /// `PipelineService`, which a client behind a load balancer may call on any node.
+    Pipelining,
 }
 
 impl Capability {
@@ -187,7 +189,7 @@ impl Capability {
             | Self::Aggregates
             | Self::Usage
             | Self::Quotas => 6,
-            Self::ConsistentHistory | Self::QuotaBalances => 7,
+            Self::ConsistentHistory | Self::QuotaBalances | Self::Pipelining => 7,
         }
     }
 
@@ -247,6 +249,7 @@ impl Capability {
             Self::Quotas => "quotas",
             Self::ConsistentHistory => "past reads, patterns and prefix purges of the history",
             Self::QuotaBalances => "transactions that free a full tenant",
+            Self::Pipelining => "pipelined calls",
         }
     }
 }

@@ -82,6 +82,8 @@ pub struct Metrics {
     memory_usage: IntGaugeVec,
     disk_usage: IntGaugeVec,
     peer_sent: IntCounterVec,
+    pipeline_requests: IntCounter,
+    pipelined_calls: IntCounter,
     /// Client requests in flight.
     pub inflight_requests: IntGauge,
     /// Total size of the client requests in flight.
@@ -159,6 +161,16 @@ impl Metrics {
                 "Bytes sent to other nodes, by kind",
                 "kind",
             ),
+            pipeline_requests: counter(
+                &registry,
+                "kvstore_pipeline_requests_total",
+                "Requests that carried several calls of a client library",
+            ),
+            pipelined_calls: counter(
+                &registry,
+                "kvstore_pipelined_calls_total",
+                "Calls that arrived in such requests",
+            ),
             inflight_requests: inflight_requests.with_label_values(&["client"]),
             inflight_bytes: inflight_bytes.with_label_values(&["client"]),
             expired_keys: counter(&registry, "kvstore_expired_keys_total", "Expired keys removed"),
@@ -214,6 +226,13 @@ impl Metrics {
     /// Counts a rejected request. `reason` is an error reason of the public API.
     pub fn rejected(&self, reason: &'static str) {
         self.rejected.with_label_values(&[reason]).inc();
+    }
+
+    /// Counts a pipeline request with this many calls.
+    #[doc(hidden)]
+    pub fn pipelined(&self, calls: usize) {
+        self.pipeline_requests.inc();
+        self.pipelined_calls.inc_by(calls as u64);
     }
 
     /// Returns the memory usage gauge for `kind`: `cache` or `memtable`.

@@ -25,10 +25,12 @@ use crate::access::{
 };
 use crate::api::middleware::audit::Audit;
 use crate::api::middleware::auth::AuthService;
+use crate::proto::v1::pipeline_service_client::PipelineServiceClient;
 use crate::proto::v1::session_request::Operation;
 use crate::proto::v1::{
-    BatchGetRequest, BatchPutRequest, DeleteRangeRequest, DeleteRequest, RangeRequest, ScanRequest,
-    SessionRequest, WatchRequest, session_response,
+    BatchGetRequest, BatchPutRequest, DeleteRangeRequest, DeleteRequest, PipelineRequest,
+    PipelinedCall, RangeRequest, ScanRequest, SessionRequest, WatchRequest, pipelined_result,
+    session_response,
 };
 use crate::util::time::Timestamp;
 
@@ -135,6 +137,34 @@ fn document() -> (Document, HashMap<char, String>) {
 }
 
 impl Guarded {
+    /// Runs `calls` in one pipeline of the caller `letter`, and returns their codes in order.
+    async fn pipeline(
+        &self,
+        letter: char,
+        calls: impl IntoIterator<Item = (&str, Vec<u8>)>,
+    ) -> Vec<Code> {
+        let mut request = PipelineRequest::default();
+        for (method, encoded) in calls {
+            let mut call = PipelinedCall::default();
+            method.clone_into(&mut call.method);
+            call.request = encoded.into();
+            request.calls.push(call);
+        }
+
+        let mut codes = vec![Code::Unknown; request.calls.len()];
+        let mut client = PipelineServiceClient::new(self.channel_for(letter));
+        let mut messages = client.pipeline(request).await.expect("a known caller").into_inner();
+        while let Some(message) = messages.message().await.expect("results") {
+            for result in message.results {
+                codes[result.index as usize] = match result.outcome {
+                    Some(pipelined_result::Outcome::Status(status)) => status.code.into(),
+                    _ => Code::Ok,
+                };
+            }
+        }
+        codes
+    }
+
     fn new() -> Self {
         let bench = Bench::new(FakeCluster::new(SHARDS));
         let (document, mut tokens) = document();

@@ -9985,6 +9985,276 @@ func (x *TenantUsage) GetFull() bool {
 	return false
 }
 
+// Calls that share a message of at most 128 KiB.
+type PipelineRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// From 1 to 256 calls.
+	Calls         []*PipelinedCall `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PipelineRequest) Reset() {
+	*x = PipelineRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[117]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PipelineRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PipelineRequest) ProtoMessage() {}
+
+func (x *PipelineRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[117]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PipelineRequest.ProtoReflect.Descriptor instead.
+func (*PipelineRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{117}
+}
+
+func (x *PipelineRequest) GetCalls() []*PipelinedCall {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+// One unary call of KvService.
+type PipelinedCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the method: Get, Put, Delete, Patch or Touch.
+	Method string `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"`
+	// The encoded request of that method.
+	Request []byte `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`
+	// The call's timeout in milliseconds, or 0 for the node's default.
+	TimeoutMs     uint32 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PipelinedCall) Reset() {
+	*x = PipelinedCall{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[118]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PipelinedCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PipelinedCall) ProtoMessage() {}
+
+func (x *PipelinedCall) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[118]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PipelinedCall.ProtoReflect.Descriptor instead.
+func (*PipelinedCall) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{118}
+}
+
+func (x *PipelinedCall) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *PipelinedCall) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *PipelinedCall) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+// The results of the calls that have completed since the previous message.
+type PipelineResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each call has exactly one result in the stream.
+	Results       []*PipelinedResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PipelineResponse) Reset() {
+	*x = PipelineResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[119]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PipelineResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PipelineResponse) ProtoMessage() {}
+
+func (x *PipelineResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[119]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PipelineResponse.ProtoReflect.Descriptor instead.
+func (*PipelineResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{119}
+}
+
+func (x *PipelineResponse) GetResults() []*PipelinedResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+// The result of one pipelined call.
+type PipelinedResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The position of the call in the request, from 0.
+	Index uint32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// Exactly one field is set.
+	//
+	// Types that are valid to be assigned to Outcome:
+	//
+	//	*PipelinedResult_Response
+	//	*PipelinedResult_Status
+	//	*PipelinedResult_Declined
+	Outcome       isPipelinedResult_Outcome `protobuf_oneof:"outcome"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PipelinedResult) Reset() {
+	*x = PipelinedResult{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[120]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PipelinedResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PipelinedResult) ProtoMessage() {}
+
+func (x *PipelinedResult) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[120]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PipelinedResult.ProtoReflect.Descriptor instead.
+func (*PipelinedResult) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{120}
+}
+
+func (x *PipelinedResult) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *PipelinedResult) GetOutcome() isPipelinedResult_Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return nil
+}
+
+func (x *PipelinedResult) GetResponse() []byte {
+	if x != nil {
+		if x, ok := x.Outcome.(*PipelinedResult_Response); ok {
+			return x.Response
+		}
+	}
+	return nil
+}
+
+func (x *PipelinedResult) GetStatus() *status.Status {
+	if x != nil {
+		if x, ok := x.Outcome.(*PipelinedResult_Status); ok {
+			return x.Status
+		}
+	}
+	return nil
+}
+
+func (x *PipelinedResult) GetDeclined() bool {
+	if x != nil {
+		if x, ok := x.Outcome.(*PipelinedResult_Declined); ok {
+			return x.Declined
+		}
+	}
+	return false
+}
+
+type isPipelinedResult_Outcome interface {
+	isPipelinedResult_Outcome()
+}
+
+type PipelinedResult_Response struct {
+	// The encoded response of the method.
+	Response []byte `protobuf:"bytes,2,opt,name=response,proto3,oneof"`
+}
+
+type PipelinedResult_Status struct {
+	// The error, with the same code, message and details that the unary call would return.
+	Status *status.Status `protobuf:"bytes,3,opt,name=status,proto3,oneof"`
+}
+
+type PipelinedResult_Declined struct {
+	// The call had no effect, and the client must repeat it as a unary RPC. The node declines other
+	// methods, and gets of values above 32 KiB, which would delay the other results.
+	Declined bool `protobuf:"varint,4,opt,name=declined,proto3,oneof"`
+}
+
+func (*PipelinedResult_Response) isPipelinedResult_Outcome() {}
+
+func (*PipelinedResult_Status) isPipelinedResult_Outcome() {}
+
+func (*PipelinedResult_Declined) isPipelinedResult_Outcome() {}
+
 var File_kvstore_v1_kv_proto protoreflect.FileDescriptor
 
 const file_kvstore_v1_kv_proto_rawDesc = "" +
@@ -10806,7 +11076,22 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\vindex_bytes\x18\x05 \x01(\x04R\n" +
 	"indexBytes\x12#\n" +
 	"\rhistory_bytes\x18\x06 \x01(\x04R\fhistoryBytes\x12\x12\n" +
-	"\x04full\x18\a \x01(\bR\x04full*\x90\x01\n" +
+	"\x04full\x18\a \x01(\bR\x04full\"B\n" +
+	"\x0fPipelineRequest\x12/\n" +
+	"\x05calls\x18\x01 \x03(\v2\x19.kvstore.v1.PipelinedCallR\x05calls\"`\n" +
+	"\rPipelinedCall\x12\x16\n" +
+	"\x06method\x18\x01 \x01(\tR\x06method\x12\x18\n" +
+	"\arequest\x18\x02 \x01(\fR\arequest\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\"I\n" +
+	"\x10PipelineResponse\x125\n" +
+	"\aresults\x18\x01 \x03(\v2\x1b.kvstore.v1.PipelinedResultR\aresults\"\x9c\x01\n" +
+	"\x0fPipelinedResult\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\rR\x05index\x12\x1c\n" +
+	"\bresponse\x18\x02 \x01(\fH\x00R\bresponse\x12,\n" +
+	"\x06status\x18\x03 \x01(\v2\x12.google.rpc.StatusH\x00R\x06status\x12\x1c\n" +
+	"\bdeclined\x18\x04 \x01(\bH\x00R\bdeclinedB\t\n" +
+	"\aoutcome*\x90\x01\n" +
 	"\vConsistency\x12\x1b\n" +
 	"\x17CONSISTENCY_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x01\x12\x15\n" +
@@ -10871,7 +11156,9 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purge2\xe4\x01\n" +
 	"\x10PastStateService\x12[\n" +
 	"\x06ReadAt\x12\x19.kvstore.v1.ReadAtRequest\x1a\x1a.kvstore.v1.ReadAtResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/api/v1/history/at\x12s\n" +
-	"\rCountVersions\x12 .kvstore.v1.CountVersionsRequest\x1a!.kvstore.v1.CountVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/api/v1/history/count2\x91\x01\n" +
+	"\rCountVersions\x12 .kvstore.v1.CountVersionsRequest\x1a!.kvstore.v1.CountVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/api/v1/history/count2Z\n" +
+	"\x0fPipelineService\x12G\n" +
+	"\bPipeline\x12\x1b.kvstore.v1.PipelineRequest\x1a\x1c.kvstore.v1.PipelineResponse0\x012\x91\x01\n" +
 	"\x12AggregationService\x12{\n" +
 	"\tAggregate\x12\x1c.kvstore.v1.AggregateRequest\x1a\x1d.kvstore.v1.AggregateResponse\"1\x82\xd3\xe4\x93\x02+Z\x16:\x01*\"\x11/api/v1/aggregate\x12\x11/api/v1/aggregate2\x83\x05\n" +
 	"\fUsageService\x12\\\n" +
@@ -10897,7 +11184,7 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 123)
 var file_kvstore_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                    // 0: kvstore.v1.Consistency
 	(EventKind)(0),                      // 1: kvstore.v1.EventKind
@@ -11019,13 +11306,17 @@ var file_kvstore_v1_kv_proto_goTypes = []any{
 	(*ListTenantsRequest)(nil),          // 117: kvstore.v1.ListTenantsRequest
 	(*ListTenantsResponse)(nil),         // 118: kvstore.v1.ListTenantsResponse
 	(*TenantUsage)(nil),                 // 119: kvstore.v1.TenantUsage
-	nil,                                 // 120: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                                 // 121: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),               // 122: google.rpc.Status
+	(*PipelineRequest)(nil),             // 120: kvstore.v1.PipelineRequest
+	(*PipelinedCall)(nil),               // 121: kvstore.v1.PipelinedCall
+	(*PipelineResponse)(nil),            // 122: kvstore.v1.PipelineResponse
+	(*PipelinedResult)(nil),             // 123: kvstore.v1.PipelinedResult
+	nil,                                 // 124: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                                 // 125: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),               // 126: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	0,   // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	120, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	124, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
 	0,   // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
 	33,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
 	18,  // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
@@ -11081,7 +11372,7 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	14,  // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
 	16,  // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
 	35,  // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	122, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	126, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
 	27,  // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
 	12,  // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
 	10,  // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
@@ -11091,7 +11382,7 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	50,  // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
 	52,  // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
 	54,  // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
-	121, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	125, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
 	60,  // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
 	64,  // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
 	65,  // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
@@ -11127,97 +11418,102 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	112, // 100: kvstore.v1.ListQuotasResponse.quotas:type_name -> kvstore.v1.Quota
 	119, // 101: kvstore.v1.ListTenantsResponse.tenants:type_name -> kvstore.v1.TenantUsage
 	112, // 102: kvstore.v1.TenantUsage.quota:type_name -> kvstore.v1.Quota
-	3,   // 103: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	5,   // 104: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	7,   // 105: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	9,   // 106: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
-	11,  // 107: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
-	13,  // 108: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	15,  // 109: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	17,  // 110: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	31,  // 111: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	34,  // 112: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	36,  // 113: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	38,  // 114: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
-	40,  // 115: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	43,  // 116: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	45,  // 117: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
-	47,  // 118: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
-	49,  // 119: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
-	51,  // 120: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
-	53,  // 121: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
-	56,  // 122: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	58,  // 123: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	61,  // 124: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	67,  // 125: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
-	70,  // 126: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
-	73,  // 127: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
-	75,  // 128: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
-	78,  // 129: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
-	80,  // 130: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
-	82,  // 131: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
-	85,  // 132: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
-	87,  // 133: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
-	94,  // 134: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
-	96,  // 135: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
-	98,  // 136: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
-	89,  // 137: kvstore.v1.PastStateService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
-	91,  // 138: kvstore.v1.PastStateService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
-	100, // 139: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
-	104, // 140: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
-	107, // 141: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
-	110, // 142: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
-	113, // 143: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
-	115, // 144: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
-	117, // 145: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
-	4,   // 146: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	6,   // 147: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	8,   // 148: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	10,  // 149: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
-	12,  // 150: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
-	14,  // 151: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	16,  // 152: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	27,  // 153: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	32,  // 154: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	35,  // 155: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	37,  // 156: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	39,  // 157: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
-	41,  // 158: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	44,  // 159: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	46,  // 160: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
-	48,  // 161: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
-	50,  // 162: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
-	52,  // 163: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
-	54,  // 164: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
-	57,  // 165: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	59,  // 166: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	62,  // 167: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	68,  // 168: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
-	71,  // 169: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
-	74,  // 170: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
-	76,  // 171: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
-	79,  // 172: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
-	81,  // 173: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
-	83,  // 174: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
-	86,  // 175: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
-	88,  // 176: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
-	95,  // 177: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
-	97,  // 178: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
-	99,  // 179: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
-	90,  // 180: kvstore.v1.PastStateService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
-	92,  // 181: kvstore.v1.PastStateService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
-	101, // 182: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
-	105, // 183: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
-	108, // 184: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
-	111, // 185: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
-	114, // 186: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
-	116, // 187: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
-	118, // 188: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
-	146, // [146:189] is the sub-list for method output_type
-	103, // [103:146] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	121, // 103: kvstore.v1.PipelineRequest.calls:type_name -> kvstore.v1.PipelinedCall
+	123, // 104: kvstore.v1.PipelineResponse.results:type_name -> kvstore.v1.PipelinedResult
+	126, // 105: kvstore.v1.PipelinedResult.status:type_name -> google.rpc.Status
+	3,   // 106: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	5,   // 107: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	7,   // 108: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	9,   // 109: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
+	11,  // 110: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
+	13,  // 111: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	15,  // 112: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	17,  // 113: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	31,  // 114: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	34,  // 115: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	36,  // 116: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	38,  // 117: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
+	40,  // 118: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	43,  // 119: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	45,  // 120: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
+	47,  // 121: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
+	49,  // 122: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
+	51,  // 123: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
+	53,  // 124: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
+	56,  // 125: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	58,  // 126: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	61,  // 127: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	67,  // 128: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
+	70,  // 129: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
+	73,  // 130: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
+	75,  // 131: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
+	78,  // 132: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
+	80,  // 133: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
+	82,  // 134: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
+	85,  // 135: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
+	87,  // 136: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
+	94,  // 137: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
+	96,  // 138: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
+	98,  // 139: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
+	89,  // 140: kvstore.v1.PastStateService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
+	91,  // 141: kvstore.v1.PastStateService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
+	120, // 142: kvstore.v1.PipelineService.Pipeline:input_type -> kvstore.v1.PipelineRequest
+	100, // 143: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
+	104, // 144: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
+	107, // 145: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
+	110, // 146: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
+	113, // 147: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
+	115, // 148: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
+	117, // 149: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
+	4,   // 150: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	6,   // 151: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	8,   // 152: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	10,  // 153: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	12,  // 154: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	14,  // 155: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	16,  // 156: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	27,  // 157: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	32,  // 158: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	35,  // 159: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	37,  // 160: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	39,  // 161: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	41,  // 162: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	44,  // 163: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	46,  // 164: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	48,  // 165: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	50,  // 166: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	52,  // 167: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	54,  // 168: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	57,  // 169: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	59,  // 170: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	62,  // 171: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	68,  // 172: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
+	71,  // 173: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
+	74,  // 174: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
+	76,  // 175: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
+	79,  // 176: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
+	81,  // 177: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
+	83,  // 178: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
+	86,  // 179: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
+	88,  // 180: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
+	95,  // 181: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
+	97,  // 182: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
+	99,  // 183: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	90,  // 184: kvstore.v1.PastStateService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
+	92,  // 185: kvstore.v1.PastStateService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
+	122, // 186: kvstore.v1.PipelineService.Pipeline:output_type -> kvstore.v1.PipelineResponse
+	101, // 187: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
+	105, // 188: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
+	108, // 189: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
+	111, // 190: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
+	114, // 191: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
+	116, // 192: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
+	118, // 193: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
+	150, // [150:194] is the sub-list for method output_type
+	106, // [106:150] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -11367,15 +11663,20 @@ func file_kvstore_v1_kv_proto_init() {
 	file_kvstore_v1_kv_proto_msgTypes[109].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[110].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[114].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[120].OneofWrappers = []any{
+		(*PipelinedResult_Response)(nil),
+		(*PipelinedResult_Status)(nil),
+		(*PipelinedResult_Declined)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   119,
+			NumMessages:   123,
 			NumExtensions: 0,
-			NumServices:   6,
+			NumServices:   7,
 		},
 		GoTypes:           file_kvstore_v1_kv_proto_goTypes,
 		DependencyIndexes: file_kvstore_v1_kv_proto_depIdxs,

@@ -1934,6 +1934,127 @@ var PastStateService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
+	PipelineService_Pipeline_FullMethodName = "/kvstore.v1.PipelineService/Pipeline"
+)
+
+// PipelineServiceClient is the client API for PipelineService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Carries the concurrent small calls of a client library in shared messages. A node offers this
+// service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+// carry, which it does from cluster version 7.
+type PipelineServiceClient interface {
+	// Runs independent calls concurrently, and streams their results in the order of completion. Each
+	// call is authorized, limited, measured and traced like its unary RPC. The calls are neither
+	// ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
+	// started. The request is a single message, so the RPC also works over gRPC-Web.
+	Pipeline(ctx context.Context, in *PipelineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PipelineResponse], error)
+}
+
+type pipelineServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewPipelineServiceClient(cc grpc.ClientConnInterface) PipelineServiceClient {
+	return &pipelineServiceClient{cc}
+}
+
+func (c *pipelineServiceClient) Pipeline(ctx context.Context, in *PipelineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PipelineResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &PipelineService_ServiceDesc.Streams[0], PipelineService_Pipeline_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[PipelineRequest, PipelineResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PipelineService_PipelineClient = grpc.ServerStreamingClient[PipelineResponse]
+
+// PipelineServiceServer is the server API for PipelineService service.
+// All implementations must embed UnimplementedPipelineServiceServer
+// for forward compatibility.
+//
+// Carries the concurrent small calls of a client library in shared messages. A node offers this
+// service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+// carry, which it does from cluster version 7.
+type PipelineServiceServer interface {
+	// Runs independent calls concurrently, and streams their results in the order of completion. Each
+	// call is authorized, limited, measured and traced like its unary RPC. The calls are neither
+	// ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
+	// started. The request is a single message, so the RPC also works over gRPC-Web.
+	Pipeline(*PipelineRequest, grpc.ServerStreamingServer[PipelineResponse]) error
+	mustEmbedUnimplementedPipelineServiceServer()
+}
+
+// UnimplementedPipelineServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedPipelineServiceServer struct{}
+
+func (UnimplementedPipelineServiceServer) Pipeline(*PipelineRequest, grpc.ServerStreamingServer[PipelineResponse]) error {
+	return status.Errorf(codes.Unimplemented, "method Pipeline not implemented")
+}
+func (UnimplementedPipelineServiceServer) mustEmbedUnimplementedPipelineServiceServer() {}
+func (UnimplementedPipelineServiceServer) testEmbeddedByValue()                         {}
+
+// UnsafePipelineServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to PipelineServiceServer will
+// result in compilation errors.
+type UnsafePipelineServiceServer interface {
+	mustEmbedUnimplementedPipelineServiceServer()
+}
+
+func RegisterPipelineServiceServer(s grpc.ServiceRegistrar, srv PipelineServiceServer) {
+	// If the following call pancis, it indicates UnimplementedPipelineServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&PipelineService_ServiceDesc, srv)
+}
+
+func _PipelineService_Pipeline_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(PipelineRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(PipelineServiceServer).Pipeline(m, &grpc.GenericServerStream[PipelineRequest, PipelineResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PipelineService_PipelineServer = grpc.ServerStreamingServer[PipelineResponse]
+
+// PipelineService_ServiceDesc is the grpc.ServiceDesc for PipelineService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var PipelineService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.v1.PipelineService",
+	HandlerType: (*PipelineServiceServer)(nil),
+	Methods:     []grpc.MethodDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Pipeline",
+			Handler:       _PipelineService_Pipeline_Handler,
+			ServerStreams: true,
+		},
+	},
+	Metadata: "kvstore/v1/kv.proto",
+}
+
+const (
 	AggregationService_Aggregate_FullMethodName = "/kvstore.v1.AggregationService/Aggregate"
 )
 

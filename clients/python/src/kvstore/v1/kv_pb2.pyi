@@ -4552,3 +4552,105 @@ class TenantUsage(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "full", b"full", "history_bytes", b"history_bytes", "index_bytes", b"index_bytes", "keys", b"keys", "prefix", b"prefix", "quota", b"quota"]) -> None: ...
 
 global___TenantUsage = TenantUsage
+
+@typing.final
+class PipelineRequest(google.protobuf.message.Message):
+    """Calls that share a message of at most 128 KiB."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CALLS_FIELD_NUMBER: builtins.int
+    @property
+    def calls(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PipelinedCall]:
+        """From 1 to 256 calls."""
+
+    def __init__(
+        self,
+        *,
+        calls: collections.abc.Iterable[global___PipelinedCall] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["calls", b"calls"]) -> None: ...
+
+global___PipelineRequest = PipelineRequest
+
+@typing.final
+class PipelinedCall(google.protobuf.message.Message):
+    """One unary call of KvService."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    METHOD_FIELD_NUMBER: builtins.int
+    REQUEST_FIELD_NUMBER: builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: builtins.int
+    method: builtins.str
+    """The name of the method: Get, Put, Delete, Patch or Touch."""
+    request: builtins.bytes
+    """The encoded request of that method."""
+    timeout_ms: builtins.int
+    """The call's timeout in milliseconds, or 0 for the node's default."""
+    def __init__(
+        self,
+        *,
+        method: builtins.str = ...,
+        request: builtins.bytes = ...,
+        timeout_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["method", b"method", "request", b"request", "timeout_ms", b"timeout_ms"]) -> None: ...
+
+global___PipelinedCall = PipelinedCall
+
+@typing.final
+class PipelineResponse(google.protobuf.message.Message):
+    """The results of the calls that have completed since the previous message."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RESULTS_FIELD_NUMBER: builtins.int
+    @property
+    def results(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PipelinedResult]:
+        """Each call has exactly one result in the stream."""
+
+    def __init__(
+        self,
+        *,
+        results: collections.abc.Iterable[global___PipelinedResult] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["results", b"results"]) -> None: ...
+
+global___PipelineResponse = PipelineResponse
+
+@typing.final
+class PipelinedResult(google.protobuf.message.Message):
+    """The result of one pipelined call."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: builtins.int
+    RESPONSE_FIELD_NUMBER: builtins.int
+    STATUS_FIELD_NUMBER: builtins.int
+    DECLINED_FIELD_NUMBER: builtins.int
+    index: builtins.int
+    """The position of the call in the request, from 0."""
+    response: builtins.bytes
+    """The encoded response of the method."""
+    declined: builtins.bool
+    """The call had no effect, and the client must repeat it as a unary RPC. The node declines other
+    methods, and gets of values above 32 KiB, which would delay the other results.
+    """
+    @property
+    def status(self) -> google.rpc.status_pb2.Status:
+        """The error, with the same code, message and details that the unary call would return."""
+
+    def __init__(
+        self,
+        *,
+        index: builtins.int = ...,
+        response: builtins.bytes = ...,
+        status: google.rpc.status_pb2.Status | None = ...,
+        declined: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["declined", b"declined", "outcome", b"outcome", "response", b"response", "status", b"status"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["declined", b"declined", "index", b"index", "outcome", b"outcome", "response", b"response", "status", b"status"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["outcome", b"outcome"]) -> typing.Literal["response", "status", "declined"] | None: ...
+
+global___PipelinedResult = PipelinedResult

@@ -1489,6 +1489,80 @@ class PastStateService(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
 
+class PipelineServiceStub(object):
+    """Carries the concurrent small calls of a client library in shared messages. A node offers this
+    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+    carry, which it does from cluster version 7.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.Pipeline = channel.unary_stream(
+                '/kvstore.v1.PipelineService/Pipeline',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.PipelineRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.PipelineResponse.FromString,
+                )
+
+
+class PipelineServiceServicer(object):
+    """Carries the concurrent small calls of a client library in shared messages. A node offers this
+    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+    carry, which it does from cluster version 7.
+    """
+
+    def Pipeline(self, request, context):
+        """Runs independent calls concurrently, and streams their results in the order of completion. Each
+        call is authorized, limited, measured and traced like its unary RPC. The calls are neither
+        ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
+        started. The request is a single message, so the RPC also works over gRPC-Web.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_PipelineServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'Pipeline': grpc.unary_stream_rpc_method_handler(
+                    servicer.Pipeline,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.PipelineRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.PipelineResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.PipelineService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class PipelineService(object):
+    """Carries the concurrent small calls of a client library in shared messages. A node offers this
+    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+    carry, which it does from cluster version 7.
+    """
+
+    @staticmethod
+    def Pipeline(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(request, target, '/kvstore.v1.PipelineService/Pipeline',
+            kvstore_dot_v1_dot_kv__pb2.PipelineRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.PipelineResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
 class AggregationServiceStub(object):
     """Computes totals over the documents of a query. Needs cluster version 6.
     """

@@ -1181,6 +1181,59 @@ class PastStateServiceServicer(metaclass=abc.ABCMeta):
 
 def add_PastStateServiceServicer_to_server(servicer: PastStateServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
 
+class PipelineServiceStub:
+    """Carries the concurrent small calls of a client library in shared messages. A node offers this
+    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+    carry, which it does from cluster version 7.
+    """
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    Pipeline: grpc.UnaryStreamMultiCallable[
+        kvstore.v1.kv_pb2.PipelineRequest,
+        kvstore.v1.kv_pb2.PipelineResponse,
+    ]
+    """Runs independent calls concurrently, and streams their results in the order of completion. Each
+    call is authorized, limited, measured and traced like its unary RPC. The calls are neither
+    ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
+    started. The request is a single message, so the RPC also works over gRPC-Web.
+    """
+
+class PipelineServiceAsyncStub:
+    """Carries the concurrent small calls of a client library in shared messages. A node offers this
+    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+    carry, which it does from cluster version 7.
+    """
+
+    Pipeline: grpc.aio.UnaryStreamMultiCallable[
+        kvstore.v1.kv_pb2.PipelineRequest,
+        kvstore.v1.kv_pb2.PipelineResponse,
+    ]
+    """Runs independent calls concurrently, and streams their results in the order of completion. Each
+    call is authorized, limited, measured and traced like its unary RPC. The calls are neither
+    ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
+    started. The request is a single message, so the RPC also works over gRPC-Web.
+    """
+
+class PipelineServiceServicer(metaclass=abc.ABCMeta):
+    """Carries the concurrent small calls of a client library in shared messages. A node offers this
+    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
+    carry, which it does from cluster version 7.
+    """
+
+    @abc.abstractmethod
+    def Pipeline(
+        self,
+        request: kvstore.v1.kv_pb2.PipelineRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[collections.abc.Iterator[kvstore.v1.kv_pb2.PipelineResponse], collections.abc.AsyncIterator[kvstore.v1.kv_pb2.PipelineResponse]]:
+        """Runs independent calls concurrently, and streams their results in the order of completion. Each
+        call is authorized, limited, measured and traced like its unary RPC. The calls are neither
+        ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
+        started. The request is a single message, so the RPC also works over gRPC-Web.
+        """
+
+def add_PipelineServiceServicer_to_server(servicer: PipelineServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
 class AggregationServiceStub:
     """Computes totals over the documents of a query. Needs cluster version 6."""
 

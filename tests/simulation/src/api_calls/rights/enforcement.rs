@@ -132,6 +132,19 @@ async fn user_over_its_rate_limit_is_throttled() {
 }
 
 #[tokio::test]
+async fn rate_limit_counts_the_calls_of_a_pipeline_but_not_the_pipeline() {
+    let node = Guarded::new();
+    let mut admin = AdminServiceClient::new(node.channel_for('A'));
+    let name = "user-R".to_owned();
+    let slow = admin::SetUserRequest { name, rate: Some(2), ..Default::default() };
+    admin.set_user(slow).await.expect("an admin");
+
+    let call = ("Get", prost::Message::encode_to_vec(&get("a/1")));
+    let codes = node.pipeline('R', vec![call; 3]).await;
+    assert_eq!(codes, [Code::NotFound, Code::NotFound, Code::ResourceExhausted]);
+}
+
+#[tokio::test]
 async fn writer_learns_versions_and_no_values() {
     let node = Guarded::new();
     let put = |tag: &str| {

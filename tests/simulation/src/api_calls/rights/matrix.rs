@@ -22,7 +22,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 124] = [
+pub(super) const METHODS: [(&str, &str); 125] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -66,6 +66,7 @@ pub(super) const METHODS: [(&str, &str); 124] = [
     ("/kvstore.v1.HistoryService/PurgeHistory", "A"),
     ("/kvstore.v1.PastStateService/ReadAt", "RA"),
     ("/kvstore.v1.PastStateService/CountVersions", "RA"),
+    ("/kvstore.v1.PipelineService/Pipeline", KNOWN),
     ("/kvstore.admin.v1.AdminService/Status", "OA"),
     ("/kvstore.admin.v1.AdminService/Observe", "OA"),
     ("/kvstore.admin.v1.AdminService/GetMetricsHistory", "OA"),
@@ -453,4 +454,32 @@ async fn session_authorizes_each_operation_separately() {
             assert_eq!(is_refused, !allowed.contains(letter), "{name} by {letter}");
         }
     }
+}
+
+#[tokio::test]
+async fn pipeline_authorizes_and_audits_each_call_separately() {
+    const NAMES: [&str; 5] = ["Get", "Put", "Delete", "Patch", "Touch"];
+
+    let node = Guarded::new();
+    let log = Log::default();
+    let lines = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || lines.clone());
+    let _guard = capture_with(subscriber.finish());
+
+    for letter in KNOWN.chars() {
+        let codes = node.pipeline(letter, NAMES.map(|name| (name, message(name)))).await;
+        for (name, code) in NAMES.into_iter().zip(codes) {
+            let method = format!("/kvstore.v1.KvService/{name}");
+            let (_, allowed) = METHODS.iter().find(|row| row.0 == method).expect("a row");
+            assert_eq!(
+                code == Code::PermissionDenied,
+                !allowed.contains(letter),
+                "{name} by {letter}"
+            );
+        }
+    }
+
+    let log = String::from_utf8_lossy(&log.0.lock()).into_owned();
+    let entry = log.lines().find(|line| line.contains("user-W")).expect("a denial");
+    assert!(entry.contains(r#"method="/kvstore.v1.KvService/Get""#), "{entry}");
 }

@@ -32,6 +32,7 @@ mod pages;
 mod past_bank;
 mod patches;
 mod per_shard_batches;
+mod pipelines;
 mod queries;
 mod quotas;
 mod registers;
@@ -112,6 +113,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(past_bank::PastBank::new(3, 1_500)));
         workloads.push(Box::new(quotas::Quotas::default()));
         workloads.push(Box::new(activity::Activity));
+        workloads.push(Box::new(pipelines::Pipelines));
     }
     workloads
 }
