@@ -122,6 +122,12 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets whether concurrent small calls share messages. The default is true.
+    pub fn pipelining(mut self, enabled: bool) -> Self {
+        self.config.pipelining = enabled;
+        self
+    }
+
     /// Validates the configuration and reads the security directory. Connections open on first use.
     pub fn build(mut self) -> Result<Client> {
         if self.endpoints.as_ref().is_some_and(Vec::is_empty) {

@@ -14,6 +14,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::call::CallPolicy;
 use super::channel::{CONNECT_TIMEOUT, Dialer};
 use super::peer::{Peer, Slot};
+use super::pipeline::AttemptDeadline;
 use super::router::EPOCH_HEADER;
 use super::{Channel, Client, Failure};
 
@@ -81,6 +82,9 @@ impl Attempt<'_> {
         }
         if let Some(left) = self.time_left().filter(|_| self.policy.sends_deadline) {
             request.set_timeout(left);
+        }
+        if let Some(deadline) = self.deadline.filter(|_| client.pipelines) {
+            request.extensions_mut().insert(AttemptDeadline(deadline));
         }
         let received_before = client.received_bytes();
         let response = self.limit(send(Channel(slot.connection.clone()), request)).await;

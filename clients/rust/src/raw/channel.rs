@@ -29,6 +29,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 
 use super::Failure;
+use super::pipeline::Pipeline;
 use crate::Endpoint;
 use crate::endpoint::connect;
 use crate::tls::caller::{ClientConnection, handshake};
@@ -83,6 +84,7 @@ pub(super) struct Connection {
     security: Option<Arc<CallerSecurity>>,
     authorization: Option<HeaderValue>,
     is_retired: AtomicBool,
+    pub(super) pipeline: Pipeline,
 }
 
 impl Dialer<'_> {
@@ -129,7 +131,16 @@ impl Dialer<'_> {
         let run = poll_fn(move |context| running.lock().poll_unpin(context));
         tokio::spawn(self.closed.clone().run_until_cancelled_owned(run));
         let (security, is_retired) = (self.security.clone(), AtomicBool::new(false));
-        Ok(Arc::new(Connection { sender, driver, origin, security, authorization, is_retired }))
+        let pipeline = Pipeline::default();
+        Ok(Arc::new(Connection {
+            sender,
+            driver,
+            origin,
+            security,
+            authorization,
+            is_retired,
+            pipeline,
+        }))
     }
 
     /// Opens the TCP connection, and performs the TLS handshake if the endpoint has one.

@@ -53,6 +53,8 @@ pub(crate) struct Config {
     pub(crate) token: Option<String>,
     /// Whether calls go directly to the replicas of their shard.
     pub(crate) routing: bool,
+    /// Whether concurrent small calls share messages.
+    pub(crate) pipelining: bool,
     /// Whether the environment variables above apply.
     pub(crate) reads_environment: bool,
 }
@@ -65,6 +67,7 @@ impl Default for Config {
             security_dir: None,
             token: None,
             routing: true,
+            pipelining: true,
             reads_environment: true,
         }
     }
@@ -100,7 +103,7 @@ impl Client {
     pub const TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Creates a client for the nodes at `endpoints`, which must not be empty. Connects lazily on
-    /// the first call, and contacts no other nodes.
+    /// the first call, contacts no other nodes, and sends every call as its own RPC.
     pub fn new(endpoints: impl IntoIterator<Item = Endpoint>, timeout: Duration) -> Self {
         let endpoints = endpoints.into_iter().collect();
         Self::over(Shared::new(endpoints, SecuritySource::Fixed(None), false), timeout)
@@ -117,13 +120,21 @@ impl Client {
             headers: Arc::default(),
             window: None,
             is_elastic: false,
+            pipelines: false,
         }
     }
 
     /// Validates `config`, and reads the security directory. Needs no runtime.
     pub(crate) fn from_config(config: Config) -> Result<Self, Failure> {
-        let Config { mut endpoints, timeout, security_dir, token, routing, reads_environment } =
-            config;
+        let Config {
+            mut endpoints,
+            timeout,
+            security_dir,
+            token,
+            routing,
+            pipelining,
+            reads_environment,
+        } = config;
         let variable =
             |name| env::var_os(name).filter(|value| reads_environment && !value.is_empty());
         let security_dir =
@@ -159,8 +170,8 @@ impl Client {
                 plain.url()
             )));
         }
-        Ok(Self::over(Shared::new(endpoints, source, routing), timeout)
-            .connects_within(UNREACHABLE_MAX))
+        let client = Self::over(Shared::new(endpoints, source, routing), timeout);
+        Ok(Self { pipelines: pipelining, ..client.connects_within(UNREACHABLE_MAX) })
     }
 
     /// Authenticates with the credential in `security`. Nodes at `https://` endpoints must present

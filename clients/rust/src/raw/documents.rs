@@ -1,6 +1,7 @@
 //! Touch, Patch and Count.
 
 use super::call::CallPolicy;
+use super::pipeline::pipelined;
 use super::{Client, Failure, kv, request_id};
 use crate::proto::working::v1::{
     CountRequest, PatchRequest, PatchResponse, TouchRequest, TouchResponse,
@@ -11,12 +12,7 @@ impl Client {
     pub async fn touch(&self, mut request: TouchRequest) -> Result<TouchResponse, Failure> {
         let policy = CallPolicy::write(self.timeout).needs_version_3(true);
         request.request_id.get_or_insert_with(request_id);
-        self.routed(
-            policy,
-            &request,
-            |channel, request| async move { kv(channel).touch(request).await },
-        )
-        .await
+        self.routed(policy, &request, pipelined!(self, "Touch", touch)).await
     }
 
     /// Changes part of a document. Adds a `request_id` if there is none.
@@ -28,12 +24,7 @@ impl Client {
             .needs_version_3(true)
             .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
-        self.routed(
-            policy,
-            &request,
-            |channel, request| async move { kv(channel).patch(request).await },
-        )
-        .await
+        self.routed(policy, &request, pipelined!(self, "Patch", patch)).await
     }
 
     /// Counts the keys in a range by adding up all pages. The timeout applies to each page.

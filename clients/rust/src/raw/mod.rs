@@ -29,6 +29,7 @@ mod lease;
 mod lock;
 mod lock_ttl;
 mod peer;
+mod pipeline;
 mod policy;
 mod query;
 mod ring;
@@ -68,6 +69,7 @@ pub use self::lease::Lease;
 pub(crate) use self::lease::RevokeOnDrop;
 pub use self::lock::{Lock, LockWatch};
 use self::peer::Peer;
+use self::pipeline::pipelined;
 pub use self::rollback::RollbackPlan;
 use self::router::Router;
 pub use self::scan::Scan;
@@ -113,6 +115,8 @@ pub struct Client {
     window: Option<Arc<SendWindow>>,
     /// Whether timeouts grow with the data that is transferred; see [`bandwidth`].
     is_elastic: bool,
+    /// Whether concurrent small calls share messages; see [`pipeline`].
+    pipelines: bool,
 }
 
 /// The state that all clones of a client share.
@@ -164,23 +168,13 @@ impl Client {
             .needs_version_3(request.keep_ttl || request.lease.is_some())
             .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
-        self.routed(
-            policy,
-            &request,
-            |channel, request| async move { kv(channel).put(request).await },
-        )
-        .await
+        self.routed(policy, &request, pipelined!(self, "Put", put)).await
     }
 
     /// Reads one key. Returns `None` if the key does not exist.
     pub async fn get(&self, request: GetRequest) -> Result<Option<GetResponse>, Failure> {
         let policy = CallPolicy::read(self.timeout).needs_version_3(request.pointer.is_some());
-        let answer =
-            self.routed(policy, &request, |channel, request| async move {
-                kv(channel).get(request).await
-            })
-            .await;
-        match answer {
+        match self.routed(policy, &request, pipelined!(self, "Get", get)).await {
             Err(failure) if failure.reason == "KEY_NOT_FOUND" => Ok(None),
             other => other.map(Some),
         }
@@ -193,10 +187,7 @@ impl Client {
     ) -> Result<DeleteResponse, Failure> {
         let policy = CallPolicy::write(self.timeout).with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
-        self.routed(policy, &request, |channel, request| async move {
-            kv(channel).delete(request).await
-        })
-        .await
+        self.routed(policy, &request, pipelined!(self, "Delete", delete)).await
     }
 
     /// Executes a transaction. Adds a `request_id` if there is none.
