@@ -1,7 +1,7 @@
 //! A drill for full tenants with history: fills a tenant in three ways, and frees it by following only
 //! the printed advice, or with a rollback.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::process::Command;
 
 use crate::cli::documents::cli;
@@ -38,6 +38,9 @@ struct Tenant<'a> {
     good_time: String,
     good_version: u64,
     probes: Cell<u32>,
+    /// The error of the last rejected probe. The shards mark a tenant as full one by one, so the
+    /// next probe may still be accepted by another shard.
+    rejection: RefCell<String>,
 }
 
 impl<'a> Tenant<'a> {
@@ -69,30 +72,44 @@ impl<'a> Tenant<'a> {
             Cause::LargeValue => put_all(0..1, &"7".repeat(30_000)),
         }
 
-        let tenant = Self { node, prefix, good_time, good_version, probes: Cell::new(0) };
+        let tenant = Self {
+            node,
+            prefix,
+            good_time,
+            good_version,
+            probes: Cell::new(0),
+            rejection: RefCell::default(),
+        };
         tenant.wait_until_rejected().await;
         tenant
     }
 
     /// Creates a key, and removes it again. Each probe has its own key, because many versions of one
     /// key would be trimmed, and make its past unreachable.
-    fn probe(&self) -> Result<(), String> {
+    fn probe(&self) -> bool {
         let key = format!("{}probe-{}", self.prefix, self.probes.replace(self.probes.get() + 1));
+        let is_accepted = self.try_put(&key);
+        if is_accepted {
+            cli(self.node, &format!("delete {key}")).done();
+        }
+        is_accepted
+    }
+
+    fn try_put(&self, key: &str) -> bool {
         let put = cli(self.node, &format!("put {key} 1"));
         if put.code != 0 {
             assert!(put.err.contains("QUOTA"), "{}", put.err);
-            return Err(put.err);
+            self.rejection.replace(put.err);
         }
-        cli(self.node, &format!("delete {key}")).done();
-        Ok(())
+        put.code == 0
     }
 
     async fn wait_until_rejected(&self) {
-        eventually("the tenant is stopped", || async { self.probe().is_err() }).await;
+        eventually("the tenant is stopped", || async { !self.probe() }).await;
     }
 
     async fn wait_until_accepted(&self) {
-        eventually("the tenant can write again", || async { self.probe().is_ok() }).await;
+        eventually("the tenant can write again", || async { self.probe() }).await;
     }
 
     fn bytes(&self) -> u64 {
@@ -102,7 +119,7 @@ impl<'a> Tenant<'a> {
 
     fn advice(&self, adviser: Adviser) -> String {
         match adviser {
-            Adviser::Error => self.probe().expect_err("the tenant is full"),
+            Adviser::Error => self.rejection.borrow().clone(),
             Adviser::Doctor => {
                 let report = cli(self.node, "doctor -o json").out;
                 let report: serde_json::Value = serde_json::from_slice(&report).expect("JSON");
@@ -175,8 +192,7 @@ async fn undo(shards: u32) {
     let Tenant { prefix, good_time, .. } = &tenant;
     cli(&node, &format!("put {prefix}0 3")).done();
     cli(&node, &format!("delete {prefix}1")).done();
-    tenant.wait_until_accepted().await;
-    cli(&node, &format!("put {prefix}last 2")).done();
+    eventually("the last key fits", || async { tenant.try_put(&format!("{prefix}last")) }).await;
     tenant.wait_until_rejected().await;
 
     // The rollback revives a key, which the limit forbids by itself.
