@@ -9,7 +9,7 @@ use prost::Message;
 use tonic::Code;
 
 use crate::support::cluster::{Cluster, Setup};
-use crate::support::process::channel;
+use crate::support::process::{Process, channel};
 use crate::support::scenario::TURN;
 
 fn call(method: &str, request: &impl Message, timeout_ms: u32) -> PipelinedCall {
@@ -38,7 +38,7 @@ async fn calls_without_a_quorum_keep_their_deadlines_and_delay_no_other_call() {
         vec![call("Put", &put, 30_000), call("Put", &put, 300), call("Get", &get, 30_000)];
 
     let channel = channel(cluster.nodes[leader].grpc).await.expect("it listens");
-    followers().for_each(|node| node.pause());
+    followers().for_each(Process::pause);
     let response = PipelineServiceClient::new(channel).pipeline(request).await;
     let mut messages = response.expect("a stream").into_inner();
 
@@ -49,7 +49,7 @@ async fn calls_without_a_quorum_keep_their_deadlines_and_delay_no_other_call() {
             _ => (result.index, Code::Ok),
         }));
         if results.len() == 2 {
-            followers().for_each(|node| node.resume());
+            followers().for_each(Process::resume);
         }
     }
     assert_eq!(results, [(2, Code::NotFound), (1, Code::DeadlineExceeded), (0, Code::Ok)]);
