@@ -44,7 +44,18 @@ func conformanceConfig(t *testing.T) kvstore.Config {
 }
 
 func TestConformance(t *testing.T) {
-	client := newClient(t, conformanceConfig(t))
+	config := conformanceConfig(t)
+	pipelining := os.Getenv("CONFORMANCE_PIPELINING")
+	config.WithoutPipelining = pipelining == "off"
+	client := newClient(t, config)
+	for started := 0; pipelining != "" && started < 12; started++ {
+		go func() {
+			for err := error(nil); err == nil; {
+				_, err = client.Get(context.Background(), "absent")
+			}
+		}()
+	}
+
 	files, err := filepath.Glob("../conformance/*.json")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no cases in ../conformance: %v", err)

@@ -63,6 +63,9 @@ type Config struct {
 	// WithoutRouting sends every call to an endpoint. By default, calls go directly to the replicas of their
 	// shard if the advertised addresses are reachable, with the same TLS settings as the endpoints.
 	WithoutRouting bool
+	// WithoutPipelining sends every call as its own RPC. By default, concurrent small calls share messages, unless
+	// DialOptions are set, because interceptors and stats handlers expect an RPC for each call.
+	WithoutPipelining bool
 }
 
 // Client is a client for one store. It is safe for concurrent use; create one and share it.
@@ -71,6 +74,7 @@ type Client struct {
 	timeout   time.Duration
 	security  *security // nil: no directory
 	router    *router
+	pipelines bool // concurrent small calls share messages
 
 	preferred atomic.Uint32 // index of the endpoint that the next call goes to
 	closed    atomic.Bool
@@ -101,12 +105,14 @@ type stubs struct {
 	pb.HistoryServiceClient
 	pb.AggregationServiceClient
 	pb.PastStateServiceClient
+	pipeline *autoPipeline
 }
 
-func newStubs(connection grpc.ClientConnInterface) stubs {
+func newStubs(connection grpc.ClientConnInterface, pipeline *autoPipeline) stubs {
 	return stubs{
 		pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection),
 		pb.NewHistoryServiceClient(connection), pb.NewAggregationServiceClient(connection), pb.NewPastStateServiceClient(connection),
+		pipeline,
 	}
 }
 
@@ -116,6 +122,7 @@ func New(config Config) (*Client, error) {
 		return nil, invalid(reasonInvalidOption, "the timeout is %v; it must be positive, or 0 for the default of %v", config.Timeout, defaultTimeout)
 	}
 	client := &Client{timeout: config.Timeout, random: random, sleep: sleep, silence: watchSilence, streamIdleTimeout: streamIdleTimeout}
+	client.pipelines = !config.WithoutPipelining && len(config.DialOptions) == 0
 	client.life, client.end = context.WithCancel(context.Background())
 	if client.timeout == 0 {
 		client.timeout = defaultTimeout
@@ -142,7 +149,7 @@ func New(config Config) (*Client, error) {
 			idle := []grpc.DialOption{grpc.WithIdleTimeout(client.streamIdleTimeout)}
 			return dial(address, client.security, append(idle, config.DialOptions...))
 		}}
-		client.endpoints = append(client.endpoints, endpoint{pool, newStubs(pool)})
+		client.endpoints = append(client.endpoints, endpoint{pool, newStubs(pool, newAutoPipeline(client, connection))})
 	}
 	client.router = newRouter(client, config, addresses)
 	return client, nil

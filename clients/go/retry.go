@@ -45,9 +45,12 @@ func invoke[Q, A any](
 	}
 	route := c.router.route(request, policy)
 	err := c.retry(ctx, until, kind, route, func(ctx context.Context, service stubs, sent *sent) (err error) {
-		var head, trailer metadata.MD
-		answer, err = method(service, sent.note(c.router.outgoing(ctx)), request, grpc.Header(&head), grpc.Trailer(&trailer))
-		c.router.heard(head, trailer)
+		answer, err = attemptCall(ctx, service.pipeline, request, sent, func() (A, metadata.MD, error) {
+			var head, trailer metadata.MD
+			answer, err := method(service, sent.note(c.router.outgoing(ctx)), request, grpc.Header(&head), grpc.Trailer(&trailer))
+			c.router.heard(head, trailer)
+			return answer, head, err
+		})
 		return err
 	})
 	if err != nil {

@@ -269,9 +269,10 @@ func (r *router) open(address string) *member {
 		return nil
 	}
 	opened := &member{}
+	var pipeline *autoPipeline
 	for _, endpoint := range r.client.endpoints {
 		if endpoint.connections.unary.Target() == targetOf(address) {
-			opened.connection, opened.shared = endpoint.connections.unary, true
+			opened.connection, opened.shared, pipeline = endpoint.connections.unary, true, endpoint.service.pipeline
 		}
 	}
 	if !opened.shared {
@@ -279,9 +280,9 @@ func (r *router) open(address string) *member {
 		if err != nil {
 			return nil
 		}
-		opened.connection = connection
+		opened.connection, pipeline = connection, newAutoPipeline(r.client, connection)
 	}
-	opened.service = newStubs(opened.connection)
+	opened.service = newStubs(opened.connection, pipeline)
 	r.members[address] = opened
 	return opened
 }
