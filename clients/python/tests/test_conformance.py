@@ -6,7 +6,10 @@ import json
 import os
 import re
 import secrets
-from contextlib import AsyncExitStack
+import threading
+from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import asdict
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -22,6 +25,7 @@ from kvstore import AsyncClient, Client, Entry, KvError, OperationResult
 from kvstore.v1 import kv_pb2
 
 FOLDER = Path(__file__).parents[2] / "conformance"
+PIPELINING = os.environ.get("CONFORMANCE_PIPELINING")
 EPOCH = datetime.fromtimestamp(0, timezone.utc)
 MILLISECOND = timedelta(milliseconds=1)
 COMPARISONS: dict[str, kvstore.Comparison] = {
@@ -52,13 +56,40 @@ def test_case(case: dict[str, Any], way: str, cluster: str) -> None:
     asyncio.run(run(case, way, cluster))
 
 
+@asynccontextmanager
+async def concurrent_gets(client: Client | AsyncClient) -> AsyncIterator[None]:
+    """Keeps gets in flight, with which the calls of a case can share messages."""
+    stopped = threading.Event()
+
+    def block() -> None:
+        while not stopped.is_set():
+            client.get("absent")
+
+    async def wait() -> None:
+        while not stopped.is_set():
+            await client.get("absent")
+
+    await settled(client.delete("absent"))
+    with ThreadPoolExecutor(12) as pool:
+        loop = asyncio.get_running_loop()
+        is_async = isinstance(client, AsyncClient)
+        readers = asyncio.gather(*(wait() if is_async else loop.run_in_executor(pool, block) for _ in range(12)))
+        try:
+            yield
+        finally:
+            stopped.set()
+            await readers
+
+
 async def run(case: dict[str, Any], way: str, endpoints: str) -> None:
     async with AsyncExitStack() as stack:
         client: Any
         if way.startswith("Async"):
-            client = await stack.enter_async_context(AsyncClient(endpoints))
+            client = await stack.enter_async_context(AsyncClient(endpoints, pipeline=PIPELINING != "off"))
         else:
-            client = stack.enter_context(Client(endpoints))
+            client = stack.enter_context(Client(endpoints, pipeline=PIPELINING != "off"))
+        if PIPELINING is not None:
+            await stack.enter_async_context(concurrent_gets(client))
         # Operations that a session does not have go through its client.
         keys = client
         if way == "Client.session":

@@ -15,6 +15,7 @@ from kvstore._channels import Stub
 from kvstore._fork import FORKS
 from kvstore._locking import advertised_ttl
 from kvstore._operations import Entry, Operation, Pages, Walk
+from kvstore._pipeline import RESPONSES, LoopPipeline, PipelinedError, is_instrumented, response_of
 from kvstore._retry import Attempts
 from kvstore._version import CLUSTER_VERSION
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
@@ -51,13 +52,9 @@ async def retry(client: AsyncClient, operation: Operation[T], timeout: float | N
         # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
         limit = attempts.time_left() / 2 if follower else attempts.limit()
         try:
-            sent = {"timeout": limit, "metadata": client._endpoints.metadata()}
-            call = getattr(stub, operation.method)(operation.request, **sent)
-            answer = await call
-            client._endpoints.heard(await call.initial_metadata())
-            if operation is CLUSTER_VERSION:
-                client._endpoints.lock_ttl = advertised_ttl(await call.initial_metadata())
-            return operation.decode(answer)
+            return operation.decode(await _attempt(client, stub, operation, limit))
+        except PipelinedError as failure:
+            error = failure.error
         except grpc.RpcError as failure:
             client._endpoints.heard(*metadata_of(failure))
             error = from_rpc(failure, write=operation.write)
@@ -73,6 +70,41 @@ async def retry(client: AsyncClient, operation: Operation[T], timeout: float | N
             raise error
         if not (follower and isinstance(error, DeadlineExceeded)):
             await asyncio.sleep(attempts.wait_after(error, asked))
+
+
+async def _attempt(client: AsyncClient, stub: Any, operation: Operation[Any], limit: float) -> Any:
+    """Sends a call once: in a shared message if other calls are in flight, and otherwise as a unary RPC."""
+    pipeline: LoopPipeline | None = stub.pipeline if operation.method in RESPONSES else None
+    if pipeline is None:
+        return (await _unary(client, stub, operation, limit))[0]
+
+    pipeline.in_flight.append(None)
+    try:
+        if (request := pipeline.encode(operation)) is not None:
+            deadline = time.monotonic() + limit
+            reply = await pipeline.call(operation.method, request, deadline, client._endpoints)
+            if reply is not None:
+                return response_of(reply, operation)
+            client._endpoints.check()
+            limit = deadline - time.monotonic()
+
+        answer, metadata = await _unary(client, stub, operation, limit)
+        pipeline.observe(metadata)
+        return answer
+    finally:
+        pipeline.in_flight.pop()
+
+
+async def _unary(client: AsyncClient, stub: Any, operation: Operation[Any], limit: float) -> tuple[Any, Any]:
+    """Returns the response and its headers."""
+    call = getattr(stub, operation.method)(operation.request, timeout=limit, metadata=client._endpoints.metadata())
+    answer = await call
+
+    metadata = await call.initial_metadata()
+    client._endpoints.heard(metadata)
+    if operation is CLUSTER_VERSION:
+        client._endpoints.lock_ttl = advertised_ttl(metadata)
+    return answer, metadata
 
 
 async def items(client: AsyncClient, pages: Pages[T], timeout: float) -> AsyncGenerator[T, None]:
@@ -224,3 +256,7 @@ def _cancels() -> int:
 def new_stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
     # The sync and async stubs are one class at run time, but two in the type stubs.
     return cast("KvServiceAsyncStub", Stub(channel))
+
+
+def new_pipelining_stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
+    return cast("KvServiceAsyncStub", Stub(channel, None if is_instrumented() else LoopPipeline(channel)))

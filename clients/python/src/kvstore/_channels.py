@@ -67,9 +67,10 @@ LOOP_INTERCEPTORS: tuple[type, ...] = (
 
 
 class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServiceStub, PastStateServiceStub):
-    """The methods of all key services on one channel."""
+    """The methods of all key services on one channel, and its pipeline unless calls must not share messages."""
 
-    def __init__(self, channel: grpc.Channel | grpc.aio.Channel) -> None:
+    def __init__(self, channel: grpc.Channel | grpc.aio.Channel, pipeline: object = None) -> None:
+        self.pipeline = pipeline
         KvServiceStub.__init__(self, channel)
         QueryServiceStub.__init__(self, channel)
         HistoryServiceStub.__init__(self, channel)

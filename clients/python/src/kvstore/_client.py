@@ -74,6 +74,7 @@ class Client(HistoryMethods):
         *,
         timeout: float = 5.0,
         route: bool = True,
+        pipeline: bool = True,
         security: str | os.PathLike[str] | None = None,
         root_certificates: bytes | None = None,
         headers: Mapping[str, str | bytes] | None = None,
@@ -85,6 +86,7 @@ class Client(HistoryMethods):
         KVSTORE_ENDPOINTS, or else http://127.0.0.1:9090 (https://127.0.0.1:9090 with a security directory).
         timeout: the time limit in seconds for each call, including its retries.
         route: whether to send calls directly to the replicas of their shard.
+        pipeline: whether concurrent small calls share messages. They never do with `interceptors`.
         security: the directory that contains `ca.crt` and the client's credential: either `token`, or `tls.crt` and
         `tls.key`. Defaults to KVSTORE_SECURITY_DIR, if set.
         root_certificates: the CA certificates, in PEM, that verify `https` endpoints. Defaults to those in
@@ -97,10 +99,11 @@ class Client(HistoryMethods):
         connect = ThreadConnector(
             certificates(root_certificates), arguments.interceptors(interceptors, THREAD_INTERCEPTORS), directory
         )
+        pipelines = arguments.flag("pipeline", pipeline) and not connect.interceptors
         self._endpoints = ThreadRouter(
             endpoints,
             connect,
-            transport.new_stub,
+            transport.new_pipelining_stub if pipelines else transport.new_stub,
             route=arguments.flag("route", route),
             headers=arguments.headers(headers),
             security=directory,

@@ -84,6 +84,11 @@ class Forks:
             if self._forking:
                 self._changed.notify_all()
 
+    def hand_over(self) -> None:
+        """Counts work that a call inside `with FORKS:` passes to another thread, which must then call `__exit__`."""
+        with self._lock:
+            self._calls += 1
+
     def run_unless_forking(self, action: Callable[[], None]) -> None:
         """Runs `action` as if in `with FORKS:`, but skips it during a fork, because a finalizer must not wait."""
         with self._lock:

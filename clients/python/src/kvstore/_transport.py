@@ -14,6 +14,7 @@ from kvstore._channels import Stub
 from kvstore._fork import FORKS
 from kvstore._locking import advertised_ttl
 from kvstore._operations import Entry, Operation, Pages, Walk
+from kvstore._pipeline import RESPONSES, PipelinedError, ThreadPipeline, is_instrumented, response_of
 from kvstore._retry import Attempts
 from kvstore._version import CLUSTER_VERSION
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
@@ -35,6 +36,12 @@ def new_stub(channel: grpc.Channel) -> KvServiceStub:
     return Stub(channel)
 
 
+def new_pipelining_stub(channel: grpc.Channel) -> KvServiceStub:
+    # Under gevent, each stream would occupy a thread of its pool.
+    is_unary = is_instrumented() or green.is_cooperative()
+    return Stub(channel, None if is_unary else ThreadPipeline(channel))
+
+
 def retry(client: Client, operation: Operation[T], timeout: float | None, spread: bool) -> T:
     """Sends a unary call until it succeeds or the retry policy gives up."""
     # Only the version check is so cheap that a slow response suggests a frozen node.
@@ -51,13 +58,9 @@ def retry(client: Client, operation: Operation[T], timeout: float | None, spread
             # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
             limit = attempts.time_left() / 2 if follower else attempts.limit()
             try:
-                method = getattr(stub, operation.method).with_call
-                sent = {"timeout": limit, "metadata": client._endpoints.metadata()}
-                answer, call = method(operation.request, **sent)
-                client._endpoints.heard(call.initial_metadata())
-                if operation is CLUSTER_VERSION:
-                    client._endpoints.lock_ttl = advertised_ttl(call.initial_metadata())
-                return operation.decode(answer)
+                return operation.decode(_attempt(client, stub, operation, limit))
+            except PipelinedError as failure:
+                error = failure.error
             except grpc.RpcError as failure:
                 client._endpoints.heard(*metadata_of(failure))
                 error = from_rpc(failure, write=operation.write)
@@ -73,6 +76,40 @@ def retry(client: Client, operation: Operation[T], timeout: float | None, spread
             raise error
         if not (follower and isinstance(error, DeadlineExceeded)):
             time.sleep(attempts.wait_after(error, asked))
+
+
+def _attempt(client: Client, stub: Any, operation: Operation[Any], limit: float) -> Any:
+    """Sends a call once: in a shared message if other calls are in flight, and otherwise as a unary RPC."""
+    pipeline: ThreadPipeline | None = stub.pipeline if operation.method in RESPONSES else None
+    if pipeline is None:
+        return _unary(client, stub, operation, limit)[0]
+
+    pipeline.in_flight.append(None)
+    try:
+        if (request := pipeline.encode(operation)) is not None:
+            deadline = time.monotonic() + limit
+            reply = pipeline.call(operation.method, request, deadline, client._endpoints)
+            if reply is not None:
+                return response_of(reply, operation)
+            limit = deadline - time.monotonic()
+
+        answer, metadata = _unary(client, stub, operation, limit)
+        pipeline.observe(metadata)
+        return answer
+    finally:
+        pipeline.in_flight.pop()
+
+
+def _unary(client: Client, stub: Any, operation: Operation[Any], limit: float) -> tuple[Any, Any]:
+    """Returns the response and its headers."""
+    method = getattr(stub, operation.method).with_call
+    answer, call = method(operation.request, timeout=limit, metadata=client._endpoints.metadata())
+
+    metadata = call.initial_metadata()
+    client._endpoints.heard(metadata)
+    if operation is CLUSTER_VERSION:
+        client._endpoints.lock_ttl = advertised_ttl(metadata)
+    return answer, metadata
 
 
 def items(client: Client, pages: Pages[T], timeout: float) -> Generator[T, None, None]:

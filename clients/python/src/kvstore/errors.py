@@ -183,8 +183,13 @@ def metadata_of(error: grpc.RpcError) -> tuple[Any, Any]:
     return call.initial_metadata(), call.trailing_metadata()
 
 
+def _may_be_transport(error: grpc.RpcError) -> bool:
+    """True if gRPC or a proxy can produce the code of `error` at any point of a call."""
+    return cast(Any, error).code().name in _MADE_BY_TRANSPORT
+
+
 def from_status(status: status_pb2.Status, *, write: bool) -> KvError:
-    """Converts the status in a session response to an error."""
+    """Converts the status in a session or pipeline response to an error."""
     code = _CODES.get(status.code, grpc.StatusCode.UNKNOWN)
     return _build(code.name, status.message, status.details, write=write)
 
