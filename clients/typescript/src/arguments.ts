@@ -131,7 +131,9 @@ export function idOf(requestId: string | undefined): string {
   return requestId === undefined ? randomId() : text(requestId, "requestId", "INVALID_REQUEST_ID");
 }
 
+const HEX_DIGITS = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
+
 /** Returns 128 random bits. `crypto.randomUUID` has fewer, and is unavailable on pages served over plain HTTP. */
 function randomId(): string {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => HEX_DIGITS[byte]).join("");
 }

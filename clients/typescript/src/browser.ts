@@ -7,6 +7,7 @@ import { BaseClient, type ClientOptions } from "./client.js";
 import { invalid } from "./errors.js";
 import { login, tokenOf } from "./login.js";
 import { checkClientOptions } from "./options.js";
+import { overTransport } from "./pipeline.js";
 
 export * from "./index.js";
 
@@ -26,10 +27,14 @@ export class Client extends BaseClient {
       throw invalid("INVALID_OPTION", "connect opens its own connections, which do not send the token; omit token");
     }
     const token = tokenOf(options.token);
-    const connect = (endpoint: string): Channel => ({
-      transport: createGrpcWebTransport({ baseUrl: endpoint, interceptors: login(endpoint, token) }),
-      fewConnections: endpoint.startsWith("http:"), // Browsers use HTTP/2 only with TLS.
-    });
+    const connect = (endpoint: string): Channel => {
+      const transport = createGrpcWebTransport({ baseUrl: endpoint, interceptors: login(endpoint, token) });
+      return {
+        transport,
+        pipelines: overTransport(transport, (flush) => queueMicrotask(flush)),
+        fewConnections: endpoint.startsWith("http:"), // Browsers use HTTP/2 only with TLS.
+      };
+    };
     super(options, globalThis.location?.origin ?? "", connect, undefined, undefined, token);
   }
 }

@@ -7,6 +7,7 @@ import { ConnectError, createClient, type CallOptions as AttemptOptions, type Cl
 
 import { AggregationService, HistoryService, KvService, PastStateService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
+import type { PipelineTransport } from "./pipeline.js";
 import type { Router } from "./routing.js";
 
 /** Options of every call. */
@@ -28,6 +29,8 @@ export interface Channel {
   readonly fewConnections?: boolean;
   /** Connects and runs a health check. Without this method, no operation is routed to the node. */
   serves?(): Promise<boolean>;
+  /** @internal Without it, every call is its own RPC. */
+  readonly pipelines?: PipelineTransport;
   /** Closes its connections. */
   close?(): void;
 }

@@ -3,13 +3,16 @@
 import http from "node:http";
 import https from "node:https";
 import net from "node:net";
+import { setImmediate } from "node:timers";
 import tls from "node:tls";
 
 import { createGrpcTransport, createGrpcWebTransport } from "@connectrpc/connect-node";
 
 import type { Channel } from "./calls.js";
 import { Connection } from "./connection.js";
-import { login, mayGo, type Token } from "./login.js";
+import { Exchanges, FRAME_HEAD_BYTES } from "./exchange.js";
+import { isPrivate, login, mayGo, type Token } from "./login.js";
+import { overTransport } from "./pipeline.js";
 import { ConnectionPool } from "./pool.js";
 import { RenewingConnection } from "./renewal.js";
 import { CERTIFICATES_KEPT_MS, type Certificates, type Security } from "./security.js";
@@ -20,8 +23,6 @@ const KEEP_ALIVE_MS = 20_000;
 const CONNECT_TIMEOUT_MS = 2_000;
 
 const HEALTH_HEADERS = { "content-type": "application/grpc", te: "trailers" };
-/** The size of the gRPC frame header: a compression flag and the length. */
-const FRAME_HEAD_BYTES = 5;
 /** The encoded health check response `status: SERVING`. */
 const SERVING = Buffer.of(0x08, 0x01);
 
@@ -39,8 +40,11 @@ export function grpc(endpoint: string, access = OPEN): Channel {
   const open = (): Connection => new Connection(endpoint, (url) => createConnection(url, security));
   const pool = new ConnectionPool(security ? () => new RenewingConnection(open, () => security.certificates(CERTIFICATES_KEPT_MS)) : open);
   const interceptors = login(endpoint, access.token);
+  const { stream } = createGrpcTransport({ baseUrl: endpoint, sessionManager: pool, interceptors });
+  const { unary, pipelines } = new Exchanges(pool, isPrivate(endpoint) ? access.token : undefined);
   return {
-    transport: createGrpcTransport({ baseUrl: endpoint, sessionManager: pool, interceptors }),
+    transport: { unary, stream },
+    pipelines,
     // A leader is unusable if the token cannot be sent to it safely.
     serves: async () => mayGo(access.token, endpoint) && serves(pool),
     close: () => pool.abort(),
@@ -86,10 +90,8 @@ export function grpcWeb(endpoint: string, access = OPEN): Channel {
   agent.keepSocketAlive = (socket) => presented.get(socket) === security?.certificates(CERTIFICATES_KEPT_MS) && keepAlive.call(agent, socket);
 
   const interceptors = login(endpoint, access.token);
-  return {
-    transport: createGrpcWebTransport({ baseUrl: endpoint, httpVersion: "1.1", nodeOptions: { agent }, interceptors }),
-    close: () => agent.destroy(),
-  };
+  const transport = createGrpcWebTransport({ baseUrl: endpoint, httpVersion: "1.1", nodeOptions: { agent }, interceptors });
+  return { transport, pipelines: overTransport(transport, setImmediate), close: () => agent.destroy() };
 }
 
 function createConnection({ protocol, host: node, hostname, port }: URL, security: Security | undefined): net.Socket {

@@ -35,6 +35,7 @@ import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type Li
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
+import { pipelined } from "./pipeline.js";
 import { checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, queryNeedsV6, rethrowUnsupported, selectionOf } from "./queries.js";
 import type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
@@ -72,6 +73,8 @@ export interface ClientOptions {
    * reachable. Defaults to true. Routing is disabled with a custom `connect`, or if only some endpoints use `https`.
    */
   routing?: boolean | undefined;
+  /** Let concurrent small calls share messages. Defaults to true. Pipelining is disabled with a custom `connect`. */
+  pipelining?: boolean | undefined;
   /**
    * Opens the connection to an endpoint, replacing `transport`. Use it for custom certificates, interceptors or
    * proxies.
@@ -217,7 +220,8 @@ export abstract class BaseClient {
     if (token !== undefined) {
       checkPrivate(token, list);
     }
-    this.#calls = new Calls(list, options.connect ?? connect, options.timeoutMs ?? TIMEOUT_MS, clock);
+    const open = options.connect ?? (options.pipelining === false ? connect : (endpoint: string) => pipelined(connect(endpoint)));
+    this.#calls = new Calls(list, open, options.timeoutMs ?? TIMEOUT_MS, clock);
     this.#version = new VersionCheck(this.#calls);
     if (options.routing !== false && options.connect === undefined && list.every((url) => url.startsWith(this.#calls.scheme))) {
       this.#calls.router = route?.(this.#calls);

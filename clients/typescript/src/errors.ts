@@ -3,6 +3,7 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 
 import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_details_pb.js";
+import type { Status } from "../gen/google/rpc/status_pb.js";
 
 /**
  * `ErrorInfo.domain` of every error of the server. An error without it did not come from kvstore.
@@ -168,6 +169,18 @@ export function failureOf(thrown: unknown, write: boolean, late = false): Failur
   const kind = isOverQuota ? "other" : (KINDS_BY_REASON.get(info.reason) ?? kindOf(cause.code, info.reason));
   const error = new KvError(kind, CODES[cause.code], info.reason, cause.rawMessage, info.metadata, { cause });
   return { error, retryAfterMs, unsent: false };
+}
+
+/** Converts a `google.rpc.Status` to the error that Connect reports for it. */
+export function errorOfStatus({ code, message, details }: Status, metadata: Headers): ConnectError {
+  const error = new ConnectError(message, code in Code ? code : Code.Unknown, metadata);
+  error.details = details.map(({ typeUrl, value }) => ({ type: typeUrl.slice(typeUrl.lastIndexOf("/") + 1), value }));
+  return error;
+}
+
+/** True if a proxy or a broken connection can produce `code` at any point of a call. */
+export function mayBeTransport(code: Code): boolean {
+  return [Code.DeadlineExceeded, Code.ResourceExhausted, Code.Unavailable, Code.Aborted, Code.Unknown, Code.Internal, Code.Canceled].includes(code);
 }
 
 function kindOf(code: Code, reason: string): KvErrorKind {

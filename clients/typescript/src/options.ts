@@ -77,6 +77,7 @@ export const SCHEMAS = {
     transport: "other",
     timeoutMs: "other",
     routing: "flag",
+    pipelining: "flag",
     connect: "other",
   } satisfies Schema<ClientOptions>,
   call: CALL,

@@ -17,9 +17,8 @@ import xxhash from "xxhash-wasm";
 import type { GetRingResponse, KeyGroups } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Place, RoutePolicy } from "./calls.js";
 import { failureOf, type KvError } from "./errors.js";
+import { EPOCH_HEADER } from "./pipeline.js";
 
-/** The header that carries the client's ring epoch in requests, and the server's epoch in responses if it differs. */
-const EPOCH_HEADER = "kvstore-epoch";
 /** The maximum number of node connections besides the endpoints. Further nodes are reached through forwarding. */
 export const NODES_MAX = 64;
 /**

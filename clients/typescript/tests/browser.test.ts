@@ -173,6 +173,23 @@ describe("the client in a browser", () => {
       ]);
     }));
 
+  test("concurrent calls share a request, and each has its own result", () =>
+    onPage(async (page) => {
+      const requests: string[] = [];
+      page.on("request", (request) => request.method() === "POST" && requests.push(request.url().replace(/.*\//, "")));
+      const values = await page.evaluate(
+        async ([endpoint, prefix]) => {
+          const kv = new kit.Client({ endpoints: endpoint });
+          await kv.put(`${prefix}0`, 0);
+          await Promise.all([1, 2, 3].map((n) => kv.put(`${prefix}${n}`, n)));
+          return Promise.all([3, 2, 9].map(async (n) => (await kv.get(`${prefix}${n}`))?.json() ?? "missing"));
+        },
+        [ENDPOINT, unique("")] as const,
+      );
+      assert.deepEqual(values, [3, 2, "missing"]);
+      assert.deepEqual(requests.sort(), ["Pipeline", "Pipeline", "Put", "Put"]);
+    }));
+
   test("leaving the loop of a scan aborts its request", () =>
     onPage(async (page) => {
       const aborted = page.waitForEvent("requestfailed", (request) => request.url().endsWith("/Scan"));
