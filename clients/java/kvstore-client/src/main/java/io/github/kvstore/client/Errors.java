@@ -33,6 +33,11 @@ final class Errors {
 
   private Errors() {}
 
+  /** Returns whether gRPC or a proxy can produce {@code code} at any point of a call. */
+  static boolean mayBeTransport(Code code) {
+    return TRANSPORT_CODES.contains(code);
+  }
+
   static KvException of(Status status, Metadata trailers, boolean write) {
     String message = Objects.requireNonNullElse(status.getDescription(), status.getCode().name());
     Throwable cause = status.getCause();

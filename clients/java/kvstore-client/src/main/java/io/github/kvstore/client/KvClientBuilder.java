@@ -19,6 +19,7 @@ public final class KvClientBuilder {
   private Duration timeout = Duration.ofSeconds(5);
   private Path securityDirectory;
   private boolean routing = true;
+  private boolean pipelining = true;
   private JsonCodec codec;
   private Executor executor = Threads.POOL;
 
@@ -60,6 +61,15 @@ public final class KvClientBuilder {
   /** Sets whether calls go directly to the replicas of their shard. The default is true. */
   public KvClientBuilder routing(boolean routing) {
     this.routing = routing;
+    return this;
+  }
+
+  /**
+   * Sets whether concurrent small calls share messages. The default is true. A client with an
+   * {@link #interceptor} sends every call as its own RPC.
+   */
+  public KvClientBuilder pipelining(boolean pipelining) {
+    this.pipelining = pipelining;
     return this;
   }
 
@@ -134,6 +144,7 @@ public final class KvClientBuilder {
             timeout,
             security,
             routing,
+            pipelining,
             new Json(codec != null ? codec : new Jackson2Codec()),
             executor,
             List.copyOf(listeners),

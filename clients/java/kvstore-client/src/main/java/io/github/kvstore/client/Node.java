@@ -11,6 +11,7 @@ final class Node {
   final Address address;
   final Connection unary;
   final StreamPool streams;
+  final Pipeline pipeline;
 
   /** Whether the node has passed a health check since its last failure. */
   volatile boolean healthy;
@@ -22,6 +23,7 @@ final class Node {
     this.address = address;
     this.unary = new Connection(address, settings, Duration.ofMinutes(30));
     this.streams = new StreamPool(address, settings);
+    this.pipeline = new Pipeline(this, settings);
     this.security = settings.security();
     this.isPrivate = address.isPrivate();
   }

@@ -11,6 +11,7 @@ record Settings(
     Duration timeout,
     SecurityDirectory security,
     boolean routing,
+    boolean pipelining,
     Json json,
     Executor executor,
     List<CallListener> listeners,

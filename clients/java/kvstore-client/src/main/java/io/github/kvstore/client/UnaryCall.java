@@ -1,19 +1,20 @@
 package io.github.kvstore.client;
 
-import io.grpc.Attributes;
+import com.google.protobuf.ByteString;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
-import io.grpc.ClientStreamTracer;
 import io.grpc.Context;
 import io.grpc.Deadline;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.Status.Code;
+import io.grpc.StatusRuntimeException;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 
 /**
@@ -99,15 +100,22 @@ final class UnaryCall<Q, R> {
       leader = null;
     }
     current = attempt;
+    if (!attempt.share()) {
+      sendUnary(attempt);
+    }
+  }
+
+  private void sendUnary(Attempt attempt) {
     Context previous = context.attach();
     try {
       attempt.send();
       cancelIfAbandoned();
     } catch (RuntimeException | LinkageError e) {
+      attempt.leavePipeline();
       // An interceptor failed, or the class path has mismatched gRPC versions.
       String message = "cannot start the call: " + e;
       KvException error =
-          attempt.sent && call.isWrite()
+          attempt.sendDetector.isSent() && call.isWrite()
               ? Errors.outcomeUnknown(Code.INTERNAL, message)
               : new KvException(Code.INTERNAL, "", message, Map.of());
       error.initCause(e);
@@ -145,14 +153,15 @@ final class UnaryCall<Q, R> {
     Threads.schedule(() -> due.complete(null), nanos);
   }
 
-  private final class Attempt extends ClientCall.Listener<R> {
+  private final class Attempt extends ClientCall.Listener<R> implements Pipeline.Listener {
     private final Node node;
     private final Deadline limit;
     private final boolean retryOnTimeout;
 
     // Set only after the request is written, because ClientCall is not thread-safe.
     private final AtomicReference<ClientCall<Q, R>> cancellable = new AtomicReference<>();
-    private volatile boolean sent;
+    private final SendDetector sendDetector = new SendDetector();
+    private final AtomicBoolean isCounted = new AtomicBoolean();
     private R response;
 
     Attempt(Node node, long nanos, boolean retryOnTimeout) {
@@ -161,19 +170,34 @@ final class UnaryCall<Q, R> {
       this.retryOnTimeout = retryOnTimeout;
     }
 
+    /** Adds the attempt to a shared message. Returns false if it must be sent as a unary RPC. */
+    boolean share() {
+      if (!node.pipeline.carries(call)) {
+        return false;
+      }
+      isCounted.set(true);
+      return node.pipeline.begin(transport, call, limit, this);
+    }
+
+    void leavePipeline() {
+      if (isCounted.getAndSet(false)) {
+        node.pipeline.end();
+      }
+    }
+
     void send() {
       Metadata headers = node.headers();
       transport.router().addEpoch(headers);
       ClientCall<Q, R> rpc =
           node.unary.newCall(
               call.method(),
-              CallOptions.DEFAULT.withDeadline(limit).withStreamTracerFactory(new SendDetector()));
+              CallOptions.DEFAULT.withDeadline(limit).withStreamTracerFactory(sendDetector));
       rpc.start(this, headers);
       rpc.request(2); // The second slot lets a malformed response reach onClose.
       rpc.sendMessage(call.request());
       rpc.halfClose();
       cancellable.set(rpc);
-      if (!sent && transport.endpoints().size() > 1) {
+      if (!sendDetector.isSent() && transport.endpoints().size() > 1) {
         // A frozen node accepts TCP connections, and gRPC has no timeout for the HTTP/2 handshake.
         Future<?> timer =
             Threads.schedule(this::cancelIfUnsent, Connection.CONNECT_TIMEOUT.toNanos());
@@ -182,7 +206,7 @@ final class UnaryCall<Q, R> {
     }
 
     private void cancelIfUnsent() {
-      if (!sent) {
+      if (!sendDetector.isSent()) {
         cancel("the connection attempt timed out");
       }
     }
@@ -198,6 +222,7 @@ final class UnaryCall<Q, R> {
     public void onHeaders(Metadata headers) {
       transport.router().observeEpoch(headers);
       transport.defaultLockTtl().observe(call.method(), headers);
+      node.pipeline.observe(headers);
     }
 
     @Override
@@ -209,15 +234,53 @@ final class UnaryCall<Q, R> {
     public void onClose(Status status, Metadata trailers) {
       Threads.markResponseThread();
       if (status.isOk() && response != null) {
+        leavePipeline();
         result.complete(response);
-      } else if (!result.isDone()) {
+      } else {
+        onFailure(status, trailers, sendDetector.isSent());
+      }
+    }
+
+    @Override
+    public boolean isAbandoned() {
+      return result.isDone();
+    }
+
+    @Override
+    public void onResponse(ByteString encoded) {
+      try {
+        response = call.method().parseResponse(encoded.newInput());
+        onClose(Status.OK, null);
+      } catch (StatusRuntimeException e) {
+        onFailure(e.getStatus(), new Metadata(), /* sent= */ true);
+      }
+    }
+
+    @Override
+    public void onError(com.google.rpc.Status status) {
+      leavePipeline();
+      if (!result.isDone()) {
+        retry(this, Errors.of(status, call.isWrite()));
+      }
+    }
+
+    @Override
+    public void onFailure(Status status, Metadata trailers, boolean sent) {
+      leavePipeline();
+      if (!result.isDone()) {
         transport.router().observeEpoch(trailers);
-        KvException error = transport.errorOf(explain(status), trailers, call.isWrite(), sent);
+        KvException error =
+            transport.errorOf(explain(status, sent), trailers, call.isWrite(), sent);
         retry(this, call.translate(error));
       }
     }
 
-    private Status explain(Status status) {
+    @Override
+    public void onDeclined() {
+      sendUnary(this);
+    }
+
+    private Status explain(Status status, boolean sent) {
       if (status.isOk()) {
         return Status.INTERNAL.withDescription(node + " sent no response");
       }
@@ -229,20 +292,6 @@ final class UnaryCall<Q, R> {
               + node
               + ", so nothing was sent (check the address and its scheme): "
               + status.getDescription());
-    }
-
-    /** Records that the attempt reached a connection, after which a write may have been applied. */
-    private final class SendDetector extends ClientStreamTracer.Factory {
-      @Override
-      public ClientStreamTracer newClientStreamTracer(
-          ClientStreamTracer.StreamInfo info, Metadata headers) {
-        return new ClientStreamTracer() {
-          @Override
-          public void streamCreated(Attributes attributes, Metadata sentHeaders) {
-            sent = true;
-          }
-        };
-      }
     }
   }
 }

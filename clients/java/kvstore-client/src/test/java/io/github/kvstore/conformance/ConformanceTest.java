@@ -55,7 +55,12 @@ final class ConformanceTest {
     var suite = new ConformanceTest();
     int passed = 0;
     int failed = 0;
-    KvClient external = suite.connect(KvClient.builder());
+    String pipelining = System.getenv("CONFORMANCE_PIPELINING");
+    KvClient external = suite.connect(KvClient.builder().pipelining(!"off".equals(pipelining)));
+    for (int started = 0; pipelining != null && started < 12; started++) {
+      readUntilClosed(external);
+    }
+
     try (external) {
       for (DynamicTest test : suite.cases()) {
         if (args.length > 0 && !test.getDisplayName().contains(args[0])) {
@@ -73,6 +78,10 @@ final class ConformanceTest {
     }
     System.out.println(passed + " passed, " + failed + " failed");
     System.exit(passed > 0 && failed == 0 ? 0 : 1);
+  }
+
+  private static void readUntilClosed(KvClient client) {
+    var unused = client.async().get("absent").thenRunAsync(() -> readUntilClosed(client));
   }
 
   @TestFactory
