@@ -9,5 +9,14 @@ pub(crate) fn connect() -> Result<(Option<TestServer>, Client)> {
     let server = if is_external { None } else { Some(TestServer::start()?) };
 
     let builder = server.as_ref().map_or_else(Client::builder, TestServer::client_builder);
-    Ok((server, builder.timeout(std::time::Duration::from_secs(30)).build()?))
+    let pipelining = std::env::var("CONFORMANCE_PIPELINING").ok();
+    let builder = builder.pipelining(pipelining.as_deref() != Some("off"));
+    let client = builder.timeout(std::time::Duration::from_secs(30)).build()?;
+
+    // See clients/conformance/README.md.
+    for _ in 0..if pipelining.is_some() { 12 } else { 0 } {
+        let client = client.clone();
+        tokio::spawn(async move { while client.get("absent").await.is_ok() {} });
+    }
+    Ok((server, client))
 }

@@ -1,0 +1,119 @@
+"""Pipelining against real nodes: linearizability during leader kills, and the conformance suite."""
+
+import itertools
+import os
+import random
+import signal
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import replace
+
+import pytest
+from harness import cluster, serve_command, wait_ready, wait_until
+
+from caller import CLIENTS, LANGUAGE, LONG_TIMEOUT_MS, Call, caller, environment
+from linearizability import violation
+
+KVSTORE = os.environ["KVSTORE"]
+KILLS = 3
+#: The number of calls that must complete before and after each kill.
+CALLS_PER_PHASE = 1_000
+BURSTS_IN_FLIGHT = 4
+
+
+def endpoints(nodes, variant):
+    return ",".join(f"http://{it.host}:{it.http_port if variant == 'grpc-web' else it.peer_port}" for it in nodes)
+
+
+def leader(nodes):
+    def find():
+        ring = nodes[0].query("/api/v1/ring")
+        index = ring["placements"][0].get("leader") if ring else None
+        return [node for node in nodes if index is not None and node.name == ring["nodes"][index]["id"]]
+
+    wait_until("the shard has a leader", find)
+    return (find() or nodes)[0]
+
+
+def random_call(generator, values, can_cancel):
+    call = Call(generator.choice(("get", "put")), f"k{generator.randrange(6)}", str(next(values)))
+    chance = generator.random()
+    if chance < 0.05:
+        return replace(call, timeout_ms=generator.randint(1, 20))
+    return replace(call, cancel_ms=generator.randint(1, 10)) if chance < 0.1 and can_cancel else call
+
+
+@pytest.mark.parametrize("mode", ["on", "off"])
+@pytest.mark.parametrize("variant", LANGUAGE.variants)
+def test_calls_are_linearizable_and_survive_leader_kills(variant, mode):
+    seed = int(os.environ.get("PIPELINING_SEED", random.randrange(1 << 32)))
+    print(f"PIPELINING_SEED={seed}")
+    history, values, stopped = [], itertools.count(1), threading.Event()
+
+    def load(client, generator):
+        while not stopped.is_set():
+            calls = [random_call(generator, values, variant != "threads") for _ in range(generator.randint(1, 24))]
+            client.run(calls)
+            history.extend(calls)
+
+    def progress():
+        goal = len(history) + CALLS_PER_PHASE
+        wait_until("calls complete", lambda: len(history) >= goal or any(it.done() for it in loads), interval=0.02)
+
+    with cluster(KVSTORE, 3) as nodes, ExitStack() as stack:
+        client = stack.enter_context(caller(endpoints(nodes, variant), mode, variant))
+        pool = stack.enter_context(ThreadPoolExecutor(BURSTS_IN_FLIGHT))
+        stack.callback(stopped.set)
+        loads = [pool.submit(load, client, random.Random(seed + it)) for it in range(BURSTS_IN_FLIGHT)]
+
+        pipelined = 0.0
+        for _ in range(KILLS):
+            progress()
+            victim = leader(nodes)
+            pipelined += victim.metric("kvstore_pipelined_calls_total")
+            victim.stop(signal.SIGKILL)
+            progress()
+            victim.start(serve_command(KVSTORE, victim, nodes), stack)
+            wait_ready(nodes)
+
+        stopped.set()
+        for each in loads:
+            each.result()
+        pipelined += sum(node.metric("kvstore_pipelined_calls_total") for node in nodes)
+
+    assert violation(history) is None
+    assert (pipelined > 0) == (mode == "on")
+    patient = [call for call in history if call.timeout_ms == LONG_TIMEOUT_MS and not call.cancel_ms]
+    assert [call for call in patient if call.outcome not in ("ok", "missing")] == []
+    assert any(call.outcome == "unknown" for call in history), "no write timed out or was cancelled"
+
+
+@pytest.mark.parametrize("mode", ["on", "off"])
+def test_conformance_suite_passes_beside_concurrent_calls(mode):
+    with cluster(KVSTORE) as nodes:
+        addresses = {"KVSTORE_ENDPOINTS": endpoints(nodes, "grpc"), "KVSTORE_HTTP": endpoints(nodes, "grpc-web")}
+        variables = environment(CONFORMANCE_PIPELINING=mode, **addresses)
+        subprocess.run(LANGUAGE.suite, cwd=CLIENTS / LANGUAGE.directory, env=variables, check=True)
+        assert (nodes[0].metric("kvstore_pipelined_calls_total") > 0) == (mode == "on")
+
+
+def test_checker_finds_each_kind_of_violation():
+    def call(method, value, started, outcome, version=0):
+        return Call(method, "k", value, started=started, ended=started + 1, outcome=outcome, version=version)
+
+    first, second = call("put", "1", 0, "ok", 1), call("put", "2", 2, "ok", 2)
+    unknown = call("put", "3", 4, "unknown")
+    assert violation([first, second, unknown, call("get", "2", 6, "ok", 2), call("get", "3", 8, "ok", 3)]) is None
+
+    for history in (
+        [first, second, call("get", "1", 4, "ok", 1)],
+        [first, call("get", "0", 2, "missing")],
+        [first, call("get", "1", 2, "ok", 5)],
+        [first, call("put", "2", 0, "ok", 1)],
+        [replace(unknown, outcome="failed"), call("get", "3", 6, "ok", 3)],
+        [unknown, call("get", "3", 0, "ok", 3)],
+        [second, unknown, call("get", "3", 2.5, "ok", 1)],
+    ):
+        assert violation(history) is not None, history
