@@ -5,7 +5,7 @@ import random
 import string
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import cache
 
@@ -86,3 +86,4 @@ CASES = (
     Case("All orders by status", "status", lambda _: True, {}, "true"),
     Case("All orders by customer", "customer", lambda _: True, {}, "true"),
 )
+COVERED_CASE = replace(CASES[1], index="status-region-total")
