@@ -6,7 +6,7 @@ import io.etcd.jetcd.ByteSequence;
 import io.etcd.jetcd.Client;
 import io.etcd.jetcd.KV;
 
-/** Drives etcd through jetcd with its default settings. The arguments are the endpoints. */
+/** Drives etcd through jetcd with its default settings. */
 final class EtcdLoad extends Load {
   private final KV client;
 
@@ -14,8 +14,8 @@ final class EtcdLoad extends Load {
     this.client = client;
   }
 
-  public static void main(String[] endpoints) throws Exception {
-    try (Client client = Client.builder().endpoints(endpoints).build()) {
+  public static void main(String[] arguments) throws Exception {
+    try (Client client = Client.builder().endpoints(endpoints(arguments)).build()) {
       new EtcdLoad(client.getKVClient()).serve();
     }
   }

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Resolves jetcd's class path for ./run. The kvstore client has its own class path, so that each
+<!-- Resolves jetcd's class path for ../run. The kvstore client has its own class path, so that each
      client runs with the gRPC and Netty versions that it declares. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
@@ -7,7 +7,7 @@
     <groupId>io.github.kvstore</groupId>
     <artifactId>kvstore-parent</artifactId>
     <version>0.7.0</version>
-    <relativePath>../../clients/java</relativePath>
+    <relativePath>../../../clients/java</relativePath>
   </parent>
   <artifactId>jetcd-baseline</artifactId>
 

@@ -2,7 +2,7 @@ package bench;
 
 import io.github.kvstore.client.KvClient;
 
-/** Drives kvstore through its client with the default settings. The arguments are the endpoints. */
+/** Drives kvstore through its client. */
 final class KvstoreLoad extends Load {
   private final KvClient client;
 
@@ -10,8 +10,9 @@ final class KvstoreLoad extends Load {
     this.client = client;
   }
 
-  public static void main(String[] endpoints) throws Exception {
-    try (KvClient client = KvClient.builder().endpoints(endpoints).build()) {
+  public static void main(String[] arguments) throws Exception {
+    var builder = KvClient.builder().endpoints(endpoints(arguments));
+    try (KvClient client = builder.pipelining(!arguments[0].equals("kvstore-unary")).build()) {
       new KvstoreLoad(client).serve();
     }
   }
