@@ -288,7 +288,12 @@ func option(name string, calls calls, set func(*options)) Option {
 
 // collect applies the given options and rejects those that call does not accept.
 func collect(call calls, given []Option) (options, error) {
-	o := options{window: defaultWindow, maxKeys: defaultCacheKeys, maxBytes: defaultCacheBytes}
+	defaults := options{window: defaultWindow, maxKeys: defaultCacheKeys, maxBytes: defaultCacheBytes}
+	if len(given) == 0 {
+		return defaults, nil // Unlike the copy below, this needs no heap allocation.
+	}
+
+	o := defaults
 	for _, option := range given {
 		if option.calls&call == 0 {
 			return o, invalid(reasonInvalidOption, "%s does not apply to %s", option.name, callNames[call])

@@ -108,7 +108,8 @@ def flag(name: str, value: object) -> bool:
 
 def timeout(value: object) -> float:
     """Validates and returns a timeout in seconds."""
-    if isinstance(value, bool) or not isinstance(value, Real):
+    # `float` is a `Real`, but much faster to check.
+    if isinstance(value, bool) or not isinstance(value, (float, Real)):
         raise wrong_type("timeout", "a number of seconds", value)
     seconds = float(value)
     if not 0 < seconds < math.inf:

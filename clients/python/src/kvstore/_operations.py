@@ -10,6 +10,7 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import cache
 from typing import Any, Generic, Literal, Protocol, TypeVar, overload
 
 from google.protobuf.message import Message
@@ -154,7 +155,7 @@ class Stats:
     exact: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # Never modified, but a frozen instance takes several times as long to create.
 class Operation(Generic[T]):
     """One call. `name` is the field in a session request and, in CamelCase, the service method."""
 
@@ -188,7 +189,12 @@ class Operation(Generic[T]):
     @property
     def method(self) -> str:
         """The method of the generated stub."""
-        return self.name.title().replace("_", "")
+        return _camel_case(self.name)
+
+
+@cache
+def _camel_case(name: str) -> str:
+    return name.title().replace("_", "")
 
 
 class Pages(Protocol[T]):
