@@ -38,8 +38,8 @@ type autoPipeline struct {
 	client  *Client
 	service pb.PipelineServiceClient
 
-	offered  atomic.Bool  // the node has offered pipelining, and no RPC was rejected since
-	inFlight atomic.Int32 // small calls, whether pipelined or not
+	offered   atomic.Bool // the node has offered pipelining, and no RPC was rejected since
+	gathering atomic.Bool // the queue has calls
 
 	mutex       sync.Mutex    // guards what follows
 	queue       []*queuedCall // while there are any, a goroutine is about to send them
@@ -67,6 +67,11 @@ func newAutoPipeline(c *Client, connection *renewingConnection) *autoPipeline {
 		return nil
 	}
 	return &autoPipeline{client: c, service: pb.NewPipelineServiceClient(connection)}
+}
+
+// isGathering reports whether a call would join a message that is about to be sent.
+func (p *autoPipeline) isGathering() bool {
+	return p != nil && p.gathering.Load()
 }
 
 // pipelinedMethod returns the method of a request that may share a message, or else "".
@@ -97,8 +102,8 @@ func attemptCall[A any](
 		return answer, err
 	}
 
-	isAlone := p.inFlight.Add(1) == 1
-	defer p.inFlight.Add(-1)
+	isAlone := p.client.smallCalls.Add(1) == 1
+	defer p.client.smallCalls.Add(-1)
 	if !isAlone && p.offered.Load() {
 		reply := p.share(ctx, method, request.(proto.Message))
 		if reply.err != nil || reply.result != nil && !reply.result.GetDeclined() {
@@ -152,7 +157,7 @@ func (p *autoPipeline) share(ctx context.Context, method string, request proto.M
 
 	p.mutex.Lock()
 	p.queue = append(p.queue, queued)
-	isFirst := len(p.queue) == 1
+	isFirst := !p.gathering.Swap(true)
 	p.mutex.Unlock()
 	if isFirst {
 		go p.flush()
@@ -196,6 +201,7 @@ func (p *autoPipeline) gather() []*queuedCall {
 		isComplete := len(calls) == seen || len(calls) >= messageCallsMax
 		if isComplete {
 			p.queue = make([]*queuedCall, 0, len(calls))
+			p.gathering.Store(false)
 		}
 		p.mutex.Unlock()
 

@@ -76,6 +76,8 @@ type Client struct {
 	router    *router
 	pipelines bool // concurrent small calls share messages
 
+	smallCalls atomic.Int32 // the calls in flight that may share a message, whether they do or not
+
 	preferred atomic.Uint32 // index of the endpoint that the next call goes to
 	closed    atomic.Bool
 	life      context.Context // ends when the client is closed

@@ -122,18 +122,30 @@ func (r *router) route(request any, policy routePolicy) route {
 	if policy != toAnyReplica && !busy {
 		return chosen
 	}
-	healthy := make([]*member, 0, 8)
-	for _, address := range shard.replicas {
-		if replica := ring.healthy(address); replica != nil {
-			healthy = append(healthy, replica)
-		}
-	}
-	if len(healthy) > 0 {
-		if replica := healthy[rand.N(len(healthy))]; replica != chosen.leader {
-			chosen.follower = replica
-		}
+	if replica := anyReplica(ring, shard.replicas); replica != chosen.leader {
+		chosen.follower = replica
 	}
 	return chosen
+}
+
+// anyReplica returns a healthy replica that is about to receive a shared message, or else a random one, or else nil.
+func anyReplica(ring *ring, addresses []string) *member {
+	healthy := make([]*member, 0, 8)
+	for _, address := range addresses {
+		replica := ring.healthy(address)
+		if replica == nil {
+			continue
+		}
+		if replica.service.pipeline.isGathering() {
+			return replica
+		}
+		healthy = append(healthy, replica)
+	}
+
+	if len(healthy) == 0 {
+		return nil
+	}
+	return healthy[rand.N(len(healthy))]
 }
 
 // outgoing adds the known ring epoch to the call's metadata.

@@ -90,6 +90,24 @@ def test_calls_are_linearizable_and_survive_leader_kills(variant, mode):
     assert any(call.outcome == "unknown" for call in history), "no write timed out or was cancelled"
 
 
+def test_concurrent_reads_go_to_one_replica_together():
+    variant = LANGUAGE.variants[0]
+    with cluster(KVSTORE, 3) as nodes, caller(endpoints(nodes, variant), "on", variant) as client:
+
+        def pipelined():
+            return [node.metric("kvstore_pipelined_calls_total") for node in nodes]
+
+        def burst():
+            before = pipelined()
+            client.run([Call("get", "k", "0") for _ in range(24)])
+            return [after - earlier for earlier, after in zip(before, pipelined(), strict=True)]
+
+        assert client.run([Call("put", "k")]) == ["ok"]
+        wait_until("every replica has served shared messages", lambda: burst() and all(pipelined()), interval=0.01)
+        # With a random replica for each call, one burst in 80 million would pass.
+        wait_until("one replica serves almost a whole burst", lambda: max(burst()) >= 22, interval=0.01)
+
+
 @pytest.mark.parametrize("mode", ["on", "off"])
 def test_conformance_suite_passes_beside_concurrent_calls(mode):
     with cluster(KVSTORE) as nodes:

@@ -3,7 +3,6 @@
 import json
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -75,8 +74,10 @@ def test_writes_are_spread_only_with_one_shard_and_many_in_flight(shards: int) -
     routing, put = router("h:1"), operations.put(KEY, 1)
     routing._learned(Ring(ring(["h:1", "h:2", "h:3"], shards)))
     for _ in range(2):
-        with ExitStack() as calls:
-            spread = [calls.enter_context(routing.spreading(put)) for _ in range(LEADER_WRITES_MAX + 1)]
+        tokens = range(LEADER_WRITES_MAX + 1)
+        spread = [routing.begin_call(put, token) for token in tokens]
+        for token in tokens:
+            routing.end_call(token)
         assert spread == [False] * LEADER_WRITES_MAX + [shards == 1]
 
 

@@ -31,6 +31,8 @@ export interface Channel {
   serves?(): Promise<boolean>;
   /** @internal Without it, every call is its own RPC. */
   readonly pipelines?: PipelineTransport;
+  /** @internal True if a call would join a message that is about to be sent. */
+  isGathering?(): boolean;
   /** Closes its connections. */
   close?(): void;
 }
@@ -220,12 +222,10 @@ export class Calls {
         const { endpoint, stub, follower } = attempts.next(to);
         to = follower ? { key: route?.key, policy: "leader" } : undefined;
         const { router } = this;
-        const routed = router && { onHeader: router.heard, onTrailer: router.heard };
-        const headers = { ...options.headers, ...router?.headers() };
         // Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
         const timeoutMs = Math.ceil(attempts.leftMs() / (follower ? 2 : 1));
         try {
-          return await attempt(stub, { ...routed, headers, ...(signal && { signal }), timeoutMs });
+          return await attempt(stub, attemptOptions(options, router, timeoutMs));
         } catch (thrown) {
           router?.heard(ConnectError.from(thrown).metadata); // An error's metadata is not passed to the header callbacks.
           await attempts.failed(endpoint, thrown, follower);
@@ -390,6 +390,20 @@ export class Attempts {
     }
     return new KvError(unknown.kind, unknown.code, unknown.reason, unknown.message, unknown.metadata, { cause: last });
   }
+}
+
+/** Assigns the optional members one by one, because object spreads are a large part of a small call's cost. */
+function attemptOptions({ headers, signal }: CallOptions, router: Router | undefined, timeoutMs: number): AttemptOptions {
+  const routed = router?.headers() ?? {};
+  const options: AttemptOptions = { headers: headers === undefined ? routed : { ...headers, ...routed }, timeoutMs };
+  if (router !== undefined) {
+    options.onHeader = router.heard;
+    options.onTrailer = router.heard;
+  }
+  if (signal) {
+    options.signal = signal;
+  }
+  return options;
 }
 
 function closed(): KvError {

@@ -67,7 +67,11 @@ export function overTransport(transport: Transport, defer: PipelineTransport["de
 
 /** Returns a channel that combines the concurrent small calls of `channel`, if that can run Pipeline RPCs. */
 export function pipelined(channel: Channel): Channel {
-  return channel.pipelines === undefined ? channel : { ...channel, transport: new Pipeline(channel.transport, channel.pipelines) };
+  if (channel.pipelines === undefined) {
+    return channel;
+  }
+  const transport = new Pipeline(channel.transport, channel.pipelines);
+  return { ...channel, transport, isGathering: () => transport.isGathering };
 }
 
 class Pipeline implements Transport {
@@ -87,6 +91,10 @@ class Pipeline implements Transport {
     private readonly pipelines: PipelineTransport,
   ) {
     this.stream = (...given) => transport.stream(...given);
+  }
+
+  get isGathering(): boolean {
+    return this.#queue.length > 0;
   }
 
   readonly unary = ((...given: Unary) => (METHODS.has(given[0]) ? this.#call(given) : this.transport.unary(...given))) as Transport["unary"];

@@ -123,7 +123,8 @@ export class Router {
     const leader = leaders[shard] ?? "";
     const busy = policy === "leader-unless-busy" && leaders.length === 1 && this.calls.writes > LEADER_WRITES_MAX;
     const healthy = policy === "any-replica" || busy ? (replicas[shard] ?? []).filter((url) => this.#ready.has(url)) : [];
-    const url = healthy[Math.floor(this.calls.clock.random() * healthy.length)] ?? leader;
+    const gathering = healthy.find((url) => this.calls.open(url).channel.isGathering?.());
+    const url = gathering ?? healthy[Math.floor(this.calls.clock.random() * healthy.length)] ?? leader;
     return this.#ready.has(url) ? { endpoint: url, stub: this.calls.open(url).stub, follower: url !== leader } : undefined;
   }
 

@@ -967,5 +967,9 @@ class AsyncClient(AsyncHistoryMethods):
             timeout = await self._check_version(timeout, HISTORY_VERSION)
         elif operation.needs_v3:
             timeout = await self._check_version(timeout)
-        with self._endpoints.spreading(operation) as spread:
-            return await transport.retry(self, operation, timeout, spread)
+
+        token = object()
+        try:
+            return await transport.retry(self, operation, timeout, self._endpoints.begin_call(operation, token))
+        finally:
+            self._endpoints.end_call(token)

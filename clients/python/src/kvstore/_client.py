@@ -956,5 +956,9 @@ class Client(HistoryMethods):
             timeout = self._check_version(timeout, HISTORY_VERSION)
         elif operation.needs_v3:
             timeout = self._check_version(timeout)
-        with self._endpoints.spreading(operation) as spread:
-            return transport.retry(self, operation, timeout, spread)
+
+        token = object()
+        try:
+            return transport.retry(self, operation, timeout, self._endpoints.begin_call(operation, token))
+        finally:
+            self._endpoints.end_call(token)

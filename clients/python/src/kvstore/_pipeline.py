@@ -65,6 +65,12 @@ def is_instrumented() -> bool:
     return any(hasattr(factory, "__wrapped__") for factory in factories)
 
 
+def is_gathering(stub: object) -> bool:
+    """True if a call to the node of `stub` would join a message that is about to be sent."""
+    pipeline: Pipeline[Any] | None = getattr(stub, "pipeline", None)
+    return pipeline is not None and bool(pipeline._queue)
+
+
 def response_of(reply: bytes | Status | grpc.RpcError, operation: Operation[Any]) -> Any:
     """Decodes a reply, or raises its error."""
     if isinstance(reply, bytes):

@@ -23,8 +23,7 @@ import math
 import random
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar, cast
 
 import grpc
@@ -35,6 +34,7 @@ from kvstore._endpoints import Endpoints, Headers
 from kvstore._fork import FORKS
 from kvstore._locking import LOCK_TTL_SECONDS, advertised_ttl
 from kvstore._operations import Operation
+from kvstore._pipeline import is_gathering
 from kvstore._retry import may_be_retried
 from kvstore._security import Security, is_private
 from kvstore.errors import DeadlineExceeded, KvError, Overloaded, from_rpc
@@ -105,7 +105,8 @@ class Ring:
 
     def shard(self, key: str) -> int:
         """Returns the shard of `key`."""
-        return shard_of(key_group(key, self._groups), len(self.leaders))
+        shards = len(self.leaders)
+        return 0 if shards == 1 else shard_of(key_group(key, self._groups), shards)
 
     def addresses(self) -> list[str]:
         """Returns the nodes of all shards, with duplicates. Leaders come first, because connections are limited."""
@@ -155,21 +156,19 @@ class Router(Endpoints[C, S]):
         #: The time of the next periodic refresh.
         self._old = math.inf
 
-    @contextmanager
-    def spreading(self, operation: Operation[Any]) -> Iterator[bool]:
-        """Encloses a call, to count the writes in flight. Yields whether any replica may receive the call."""
+    def begin_call(self, operation: Operation[Any], token: object) -> bool:
+        """Counts a write as in flight until `end_call(token)`. Returns whether any replica may receive the call."""
         if not operation.write or operation.policy != "leader-unless-busy":
-            yield operation.policy == "any-replica"
-            return
-        token = object()
-        try:
-            self._writes.add(token)
-            yield self._ring is not None and len(self._ring.leaders) == 1 and len(self._writes) > LEADER_WRITES_MAX
-        finally:
-            self._writes.discard(token)
+            return operation.policy == "any-replica"
+        self._writes.add(token)
+        return len(self._writes) > LEADER_WRITES_MAX and self._ring is not None and len(self._ring.leaders) == 1
+
+    def end_call(self, token: object) -> None:
+        """Ends the call that `begin_call` has counted, if any."""
+        self._writes.discard(token)
 
     def target(self, key: str | None, spread: bool = False) -> tuple[int | str, S, bool]:
-        """Returns a random healthy replica of `key` if `spread` is true, or else its leader, or else an endpoint.
+        """Returns any healthy replica of `key` if `spread` is true, or else its leader, or else an endpoint.
 
         The values are the node's address or the endpoint's number, its stub, and whether the node is a follower.
         """
@@ -181,12 +180,20 @@ class Router(Endpoints[C, S]):
         ring = self._ring
         if key is not None and ring is not None:
             shard = ring.shard(key)
-            healthy = [each for each in ring.replicas[shard] if each in self._healthy] if spread else []
-            address = self._random.choice(healthy) if healthy else ring.leaders[shard]
+            address = (spread and self._any_replica(ring.replicas[shard])) or ring.leaders[shard]
             stub = self._healthy.get(address)
             if stub is not None:
                 return address, stub, address != ring.leaders[shard]
         return *self.current(), False
+
+    def _any_replica(self, replicas: tuple[str, ...]) -> str | None:
+        """Returns a healthy replica that is about to receive a shared message, or else a random one."""
+        for address in replicas:
+            if is_gathering(self._healthy.get(address)):
+                return address
+
+        healthy = [address for address in replicas if address in self._healthy]
+        return self._random.choice(healthy) if healthy else None
 
     def _renew(self) -> None:
         """Replaces the channels, so that new calls use the current certificates."""

@@ -88,6 +88,7 @@ impl Shared {
         Arc::new(Self {
             peers: endpoints.into_iter().map(Peer::new).collect(),
             turn: AtomicUsize::new(0),
+            small_calls: AtomicUsize::new(0),
             security,
             router: routing.then(|| Router::new(uses_tls)),
             cluster_version: AtomicU32::new(0),

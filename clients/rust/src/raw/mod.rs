@@ -125,6 +125,8 @@ struct Shared {
     peers: Vec<Arc<Peer>>,
     /// Failover counter, incremented to advance to the next endpoint.
     turn: AtomicUsize,
+    /// The number of calls in flight that may share a message, whether they do or not.
+    small_calls: AtomicUsize,
     security: SecuritySource,
     /// `None` if routing is disabled.
     router: Option<Router>,

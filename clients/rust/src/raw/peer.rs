@@ -108,6 +108,13 @@ impl Peer {
         new
     }
 
+    /// True if a call from the current runtime would join a message that is about to be sent.
+    pub(super) fn is_gathering(&self) -> bool {
+        let connections = self.connections();
+        let Ok(unary) = connections.unary.try_lock() else { return false };
+        unary.as_ref().is_some_and(|connection| connection.pipeline.is_gathering())
+    }
+
     /// Returns a slot on the connection for unary calls, and connects if necessary.
     pub(super) async fn unary_slot(&self, dialer: &Dialer<'_>) -> Result<Slot, Failure> {
         let queued_at = Instant::now();

@@ -41,8 +41,6 @@ pub(super) struct AttemptDeadline(pub(super) Instant);
 pub(super) struct Pipeline {
     /// True once the node has offered pipelining on this connection.
     is_offered: AtomicBool,
-    /// The number of small calls in flight, whether pipelined or not.
-    in_flight: AtomicUsize,
     paused_until: Mutex<Option<Instant>>,
     /// The calls for the next message. While there are any, a task is about to send them.
     queue: Mutex<Vec<QueuedCall>>,
@@ -100,8 +98,8 @@ impl Client {
         };
 
         let pipeline = &channel.0.pipeline;
-        let is_alone = pipeline.in_flight.fetch_add(1, Ordering::Relaxed) == 0;
-        let _in_flight = InFlight(&pipeline.in_flight);
+        let is_alone = self.shared.small_calls.fetch_add(1, Ordering::Relaxed) == 0;
+        let _in_flight = InFlight(&self.shared.small_calls);
 
         if !is_alone && pipeline.is_offered.load(Ordering::Relaxed) {
             let (reply, replied) = oneshot::channel();
@@ -142,6 +140,11 @@ impl Client {
 }
 
 impl Pipeline {
+    /// True if a call would join a message that is about to be sent.
+    pub(super) fn is_gathering(&self) -> bool {
+        !self.queue.lock().is_empty()
+    }
+
     /// Notes whether a unary response offers pipelining.
     fn observe(&self, metadata: &MetadataMap) {
         let is_paused = || self.paused_until.lock().is_some_and(|end| Instant::now() < end);

@@ -96,9 +96,10 @@ impl Router {
         if route.replicas == Replicas::Any || (is_busy && ring.layout.shards == 1) {
             let up = shard.replicas.iter().filter(|index| ring.layout.nodes[**index as usize].up);
             let healthy = up.filter_map(|&index| Some((index, ring.healthy(index)?)));
-            let chosen =
-                healthy.choose(&mut rand::rng()).filter(|(index, _)| Some(*index) != shard.leader);
-            plan.follower = chosen.map(|(_, peer)| Arc::clone(peer));
+            let gathering = healthy.clone().find(|(_, peer)| peer.is_gathering());
+            let chosen = gathering.or_else(|| healthy.choose(&mut rand::rng()));
+            let follower = chosen.filter(|(index, _)| Some(*index) != shard.leader);
+            plan.follower = follower.map(|(_, peer)| Arc::clone(peer));
         }
         plan
     }

@@ -11,7 +11,6 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicInteger;
 
 /**
  * Automatic pipelining: combines the concurrent small calls to one node into Pipeline RPCs. See
@@ -64,10 +63,8 @@ final class Pipeline {
   private final Node node;
   private final boolean isEnabled;
 
-  /** The number of small calls in flight, whether pipelined or not. */
-  private final AtomicInteger inFlight = new AtomicInteger();
-
   private volatile boolean isOffered;
+  private volatile boolean isGathering;
   private volatile long pausedUntil = System.nanoTime();
 
   /** The calls for the next message. While there are any, a thread is about to send them. */
@@ -79,16 +76,21 @@ final class Pipeline {
         settings.pipelining() && settings.interceptors().isEmpty() && !HAS_TRACING_AGENT;
   }
 
-  /** Returns whether {@link #begin} and {@link #end} apply to {@code call}. */
+  /** Returns whether {@code call} may share a message. */
   boolean carries(Call<?, ?, ?> call) {
     return isEnabled
         && METHODS.contains(call.method())
         && ((MessageLite) call.request()).getSerializedSize() <= MAX_CALL_BYTES;
   }
 
-  /** Counts an attempt as in flight. Returns false if it must be sent as a unary RPC. */
-  boolean begin(Transport transport, Call<?, ?, ?> call, Deadline deadline, Listener listener) {
-    if (inFlight.getAndIncrement() == 0 || !isOffered || !node.unary.isReady()) {
+  /** Returns whether a call would join a message that is about to be sent. */
+  boolean isGathering() {
+    return isGathering;
+  }
+
+  /** Adds an attempt to the next message. Returns false if it must be sent as a unary RPC. */
+  boolean add(Transport transport, Call<?, ?, ?> call, Deadline deadline, Listener listener) {
+    if (!isOffered || !node.unary.isReady()) {
       return false;
     }
 
@@ -98,16 +100,13 @@ final class Pipeline {
     synchronized (this) {
       queue.add(queued);
       isFirst = queue.size() == 1;
+      isGathering = true;
     }
 
     if (isFirst) {
       Threads.POOL.execute(() -> flush(transport));
     }
     return true;
-  }
-
-  void end() {
-    inFlight.decrementAndGet();
   }
 
   /** Notes whether a unary response offers pipelining. */
@@ -154,6 +153,7 @@ final class Pipeline {
         List<QueuedCall> calls = queue;
         if (calls.size() == seen || calls.size() >= MAX_MESSAGE_CALLS) {
           queue = new ArrayList<>();
+          isGathering = false;
           return calls;
         }
         seen = calls.size();

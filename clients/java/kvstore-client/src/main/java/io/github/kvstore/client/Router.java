@@ -103,17 +103,29 @@ final class Router {
     }
     Ring.Placement shard = current.ring().placementOf(hint.key());
     Node leader = current.healthy(shard.leader());
+    boolean spreads =
+        hint.target() == Target.ANY_REPLICA || (busy && current.ring().shards().size() == 1);
+    Node chosen = spreads ? anyReplica(current, shard) : null;
+    return new Route(chosen == leader ? null : chosen, leader);
+  }
+
+  /**
+   * Returns a healthy replica that is about to receive a shared message, or else a random one, or
+   * else null.
+   */
+  private static Node anyReplica(Table table, Ring.Placement shard) {
     Node chosen = null;
-    if (hint.target() == Target.ANY_REPLICA || (busy && current.ring().shards().size() == 1)) {
-      int candidates = 0; // Reservoir sampling
-      for (String address : shard.replicas()) {
-        Node replica = current.healthy(address);
-        if (replica != null && ThreadLocalRandom.current().nextInt(++candidates) == 0) {
-          chosen = replica;
-        }
+    int candidates = 0; // Reservoir sampling
+    for (String address : shard.replicas()) {
+      Node replica = table.healthy(address);
+      if (replica != null && replica.pipeline.isGathering()) {
+        return replica;
+      }
+      if (replica != null && ThreadLocalRandom.current().nextInt(++candidates) == 0) {
+        chosen = replica;
       }
     }
-    return new Route(chosen == leader ? null : chosen, leader);
+    return chosen;
   }
 
   void end(RoutingHint hint) {

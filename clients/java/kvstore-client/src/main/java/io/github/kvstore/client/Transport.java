@@ -15,6 +15,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 
 /**
@@ -26,6 +27,9 @@ import java.util.concurrent.atomic.AtomicReference;
  */
 final class Transport {
   private static final System.Logger LOG = System.getLogger(Transport.class.getName());
+
+  /** The number of calls in flight that may share a message, whether they do or not. */
+  final AtomicInteger smallCalls = new AtomicInteger();
 
   private final Settings settings;
   private final Calls calls;

@@ -176,12 +176,13 @@ final class UnaryCall<Q, R> {
         return false;
       }
       isCounted.set(true);
-      return node.pipeline.begin(transport, call, limit, this);
+      boolean isAlone = transport.smallCalls.getAndIncrement() == 0;
+      return !isAlone && node.pipeline.add(transport, call, limit, this);
     }
 
     void leavePipeline() {
       if (isCounted.getAndSet(false)) {
-        node.pipeline.end();
+        transport.smallCalls.decrementAndGet();
       }
     }
 
