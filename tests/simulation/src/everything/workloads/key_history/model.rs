@@ -53,6 +53,16 @@ impl KeyModel {
 
     /// Checks a restored history, which may end at any change.
     pub(super) fn check_restored(&self, stored: &[KeyVersion]) -> Check {
+        // A restore drops an ended lease, so its keys are recorded as expired.
+        let mut stored = stored.to_vec();
+        if let [removal, leased, ..] = &mut stored[..]
+            && removal.operation() == HistoryOperation::Expire
+            && leased.lease.is_some()
+        {
+            removal.set_operation(HistoryOperation::LeaseEnd);
+        }
+
+        let stored = &stored[..];
         let is_past = (0..=self.changes.len()).any(|n| self.check_prefix(n, false, stored).is_ok());
         if is_past { Ok(()) } else { self.check(stored) }
     }
