@@ -31,7 +31,7 @@ const HTTP_CODES: Readonly<Record<number, Code>> = {
   504: Code.Unavailable,
 };
 
-/** Receives each response message, with kvstore's own response headers. */
+/** Receives each response message, with kvstore's own response headers. Its trailers are added to them later. */
 type Receiver = (message: Message, header: Headers) => void;
 
 interface CallOptions {
@@ -144,14 +144,17 @@ function readResponse(stream: ClientHttp2Stream, receive: (message: Uint8Array, 
     end(error);
   };
 
-  stream.on("response", (received) => {
+  const record = (received: IncomingHttpHeaders): void => {
     status = received;
     for (const name in received) {
       if (name.startsWith("kvstore-")) {
         header.set(name, String(received[name]));
       }
     }
+  };
 
+  stream.on("response", (received) => {
+    record(received);
     const error = protocolError(received[":status"] ?? 0, received["content-type"]);
     if (error !== undefined) {
       finish(error);
@@ -164,9 +167,7 @@ function readResponse(stream: ClientHttp2Stream, receive: (message: Uint8Array, 
       finish(ConnectError.from(error, Code.Internal));
     }
   });
-  stream.on("trailers", (received) => {
-    status = received;
-  });
+  stream.on("trailers", record);
 
   const complete = (): void => {
     if (!hasEnded) {
