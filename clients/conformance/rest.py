@@ -87,8 +87,8 @@ class Rest:
     def document(self, key: str) -> str:
         return f"/api/v1/json/{quote(key, safe='')}"
 
-    def put(self, key, value=None, raw_base64=None, ttl=None, if_version=None, request_id=None, keep_ttl=None, lease=None):
-        options = {"ttl": ttl, "keepTtl": keep_ttl, "lease": lease, "requestId": request_id}
+    def put(self, key, value=None, raw_base64=None, ttl=None, if_version=None, request_id=None, keep_ttl=None, lease=None, if_exists=None):
+        options = {"ttl": ttl, "keepTtl": keep_ttl, "lease": lease, "ifExists": if_exists, "requestId": request_id}
         if self.documents and raw_base64 is None:
             return integers(self.json("PUT", self.document(key), options, value, if_version))
         body = {"value": value, "raw": raw_base64, "ifVersion": if_version, **options}

@@ -70,6 +70,12 @@ impl Value {
     }
 }
 
+/// Returns a value as text if it is UTF-8 whose only control characters are tabs and line breaks.
+pub fn as_text(bytes: &[u8]) -> Option<&str> {
+    let is_binary = |it: char| it.is_control() && !matches!(it, '\t' | '\n' | '\r');
+    str::from_utf8(bytes).ok().filter(|text| !text.contains(is_binary))
+}
+
 /// Returns the exclusive upper bound of all byte strings that start with `prefix`, or `None` if
 /// there is no such bound.
 pub fn beyond_prefix(prefix: &[u8]) -> Option<Vec<u8>> {

@@ -57,7 +57,7 @@ const WRITTEN: &str = include_str!("openapi.json");
 /// Conditional headers that single-key paths accept, as named in `components.parameters`.
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
-/// The methods whose messages contain JSON text, and which therefore accept the `values` parameter.
+/// The methods whose messages contain JSON text, and which therefore accept `values` and `rawText`.
 pub(crate) const WITH_DOCUMENTS: [&str; 16] = [
     "Put",
     "Get",
@@ -175,7 +175,10 @@ fn describe_operation(
     }
     if WITH_DOCUMENTS.contains(&name.as_str()) {
         let parameters = object(operation)?.entry("parameters").or_insert_with(|| json!([]));
-        parameters.as_array_mut().ok_or("expected a list")?.push(parameter_reference("Values"));
+        parameters
+            .as_array_mut()
+            .ok_or("expected a list")?
+            .extend(["Values", "RawText"].map(parameter_reference));
     }
     Ok(())
 }

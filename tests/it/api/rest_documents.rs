@@ -198,3 +198,62 @@ async fn grpc_web_carries_leases_patches_and_the_cluster_version() {
     assert_eq!((found.version, found.lease), (version, Some(id)));
     assert_eq!(text(found.content), "1");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn text_reads_back_byte_for_byte_and_listings_show_it_on_request() {
+    let node = TestNode::start().await;
+    let yaml = "\u{feff}city: \"Köln\"\r\nports:\n\t- 80\n";
+    for (key, text) in [("a", yaml), ("b", " 8080\n"), ("c", "")] {
+        body(&node, &format!("PUT text/app/{key} {text}")).await;
+        let response = send(&node, &format!("GET text/app/{key}"), &[]).await;
+        assert_eq!(response.headers()["content-type"], "text/plain; charset=utf-8");
+        assert_eq!(response.headers()["x-content-type-options"], "nosniff");
+        assert_eq!(response.bytes().await.expect("a body"), text.as_bytes());
+    }
+    body(&node, r#"PUT kv/app/d {"raw":"AP8="}"#).await;
+
+    let released = message(&node, "GET kv/range?prefix=app/").await;
+    assert!(released["items"][0]["raw"].is_string() && !released.to_string().contains("rawText"));
+    let items = message(&node, "GET kv/scan?prefix=app/&rawText=true&values=json").await;
+    assert_eq!((&items[0]["rawText"], &items[0]["raw"]), (&json!(yaml), &Value::Null));
+    assert_eq!(
+        (&items[1]["value"], &items[2]["rawText"], &items[3]["raw"]),
+        (&json!(8080), &json!(""), &json!("AP8="))
+    );
+
+    for (request, headers, status) in [
+        ("GET text/app/d", &[][..], 400),
+        ("GET text/app/none", &[], 404),
+        ("PATCH text/app/a {}", &[MERGE], 405),
+        ("PUT text/app/a x", &[("if-none-match", "*")], 412),
+        ("PUT text/app/none?ifExists=true x", &[], 404),
+        ("PUT text/app/a \0\0\u{1}\0", &[], 400),
+        ("GET kv/app/a?rawText=yes", &[], 400),
+        ("GET ring?rawText=true", &[], 400),
+        ("DELETE text/app/a", &[], 200),
+    ] {
+        assert_eq!(send(&node, request, headers).await.status(), status, "{request}");
+    }
+
+    let utf_16: Vec<u8> = "\u{feff}a: ü".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    Client::new()
+        .put(node.url("/api/v1/text/app/a"))
+        .body(utf_16)
+        .send()
+        .await
+        .expect("a response");
+    assert_eq!(body(&node, "GET text/app/a").await, "a: ü");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn grpc_web_write_from_another_origin_names_the_setting() {
+    let node = TestNode::start().await;
+    let request = Client::new().post(node.url("/kvstore.v1.KvService/Put"));
+    let request = request.header("content-type", "application/grpc-web+proto");
+    let response =
+        request.header("origin", "https://app.example").send().await.expect("a response");
+
+    assert_eq!(response.status(), 403);
+    let message = response.headers()["grpc-message"].to_str().expect("ASCII");
+    assert!(message.contains("kvstore.cors.origins"), "{message}");
+}

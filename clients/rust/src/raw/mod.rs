@@ -168,6 +168,7 @@ impl Client {
     pub(crate) async fn send_put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
         let policy = CallPolicy::write(self.timeout)
             .needs_version_3(request.keep_ttl || request.lease.is_some())
+            .needs_version(if request.if_exists { version::IF_EXISTS_VERSION } else { 0 })
             .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, pipelined!(self, "Put", put)).await

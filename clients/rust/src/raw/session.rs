@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
 
 use super::call::{CallPolicy, Target};
-use super::version::KEY_HISTORY_VERSION;
+use super::version::{IF_EXISTS_VERSION, KEY_HISTORY_VERSION};
 use super::{Client, Failure, Stream, kv};
 use crate::Endpoint;
 use crate::proto::working::v1::session_request::Operation;
@@ -171,11 +171,8 @@ impl Session {
         limit: Duration,
     ) -> Result<SentOperation, Failure> {
         let mut stream = self.stream.lock().await;
-        if has_comment(&operation) {
-            let client = self.client.with_timeout(limit);
-            client.require_version_within(KEY_HISTORY_VERSION, limit).await?;
-        } else if needs_version_3(&operation) {
-            self.client.with_timeout(limit).require_version_3().await?;
+        if let Some(version) = required_version(&operation) {
+            self.client.with_timeout(limit).require_version_within(version, limit).await?;
         }
         if stream.is_outdated(&self.client).await {
             // Boxed because the future is large, and few operations need it.
@@ -236,6 +233,15 @@ fn ended(endpoint: &Endpoint, cause: Option<&Failure>) -> Failure {
     let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
     let message = format!("the session with {} has ended{cause}; open a new one", endpoint.url());
     Failure::new(Code::Unavailable, "", message, false)
+}
+
+/// Returns the cluster version below which a node would ignore part of `operation`.
+fn required_version(operation: &Operation) -> Option<u32> {
+    match operation {
+        Operation::Put(put) if put.if_exists => Some(IF_EXISTS_VERSION),
+        _ if has_comment(operation) => Some(KEY_HISTORY_VERSION),
+        _ => needs_version_3(operation).then_some(3),
+    }
 }
 
 fn has_comment(operation: &Operation) -> bool {

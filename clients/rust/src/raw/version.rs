@@ -25,6 +25,9 @@ pub(super) const KEY_HISTORY_VERSION: u32 = 6;
 /// The cluster version that introduced past reads, history patterns, grace periods and prefix purges.
 pub(super) const PAST_READS_VERSION: u32 = 7;
 
+/// The cluster version that introduced `if_exists`.
+pub(super) const IF_EXISTS_VERSION: u32 = 7;
+
 /// The cluster version that introduced key patterns, time fields, `contains_any`, aggregates, usage
 /// and quotas.
 pub(super) const MULTI_TENANCY_VERSION: u32 = 6;

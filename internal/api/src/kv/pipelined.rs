@@ -23,9 +23,9 @@ pub(crate) struct QueuedWrite {
 }
 
 /// True if the put enters its shard's queue at once. A leased put first verifies its lease, and
-/// `keep_ttl` runs as a transaction.
+/// `keep_ttl` and `if_exists` run as transactions.
 pub(crate) const fn is_plain(put: &PutRequest) -> bool {
-    !put.keep_ttl && put.lease.is_none()
+    !put.keep_ttl && !put.if_exists && put.lease.is_none()
 }
 
 impl Api {

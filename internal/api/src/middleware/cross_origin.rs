@@ -126,9 +126,21 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         match self.guard.check(&request, self.on_loopback) {
             Ok(()) => Either::Left(self.inner.call(request)),
-            Err(error) => Either::Right(ready(Ok(rest::error_response(&error).map(Body::new)))),
+            Err(error) => Either::Right(ready(Ok(rejection(&request, &error)))),
         }
     }
+}
+
+/// Builds the response to a rejected request. gRPC-Web clients ignore the body, so they also get the
+/// error in headers.
+fn rejection<B>(request: &Request<B>, error: &Error) -> Response<Body> {
+    let mut response = rest::error_response(error).map(Body::new);
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+        // If the message cannot be encoded, the HTTP status still rejects the call.
+        let _ = crate::status::to_tonic(error).add_header(response.headers_mut());
+    }
+    response
 }
 
 #[cfg(test)]

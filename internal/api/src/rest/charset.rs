@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 
 use crate::error::{Error, Reason, Result};
+use crate::types::as_text;
 use crate::util::text;
 
 /// Names of ISO 8859-1 in `charset=`.
@@ -38,6 +39,27 @@ pub(crate) fn utf8(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
     }
     let message = format!("the body is not valid text at byte {at}: {wrong}");
     Err(Error::new(Reason::InvalidJson, message))
+}
+
+/// Like [`utf8`], for a body that is stored as it is. UTF-8 therefore keeps its byte order mark.
+///
+/// # Errors
+///
+/// INVALID_VALUE if the body is not text.
+pub(crate) fn plain_text(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
+    let may_be_utf_16 = matches!(body[..], [0, _, ..] | [_, 0, ..]);
+    if !may_be_utf_16 && std::str::from_utf8(&body).is_ok() {
+        return Ok(body);
+    }
+
+    // Binary data such as 00 00 01 00 would otherwise be decoded as UTF-16, and stored changed.
+    let reason = match utf8(headers, body) {
+        Ok(text) if as_text(&text).is_some() => return Ok(text),
+        Ok(_) => "the body has control characters".to_owned(),
+        Err(error) => error.message().to_owned(),
+    };
+    let message = format!("{reason}; send binary data as raw to /api/v1/kv/{{key}}");
+    Err(Error::new(Reason::InvalidValue, message))
 }
 
 /// The `charset` of `Content-Type`, in lower case.

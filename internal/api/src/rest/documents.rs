@@ -1,4 +1,5 @@
-//! Plain JSON documents at `/api/v1/json/{key}`, for convenient use with curl and jq.
+//! Plain JSON documents at `/api/v1/json/{key}` and any text at `/api/v1/text/{key}`, for convenient
+//! use with curl and jq.
 //!
 //! PUT stores the body byte for byte, and GET returns it with its version as the ETag. PATCH follows
 //! RFC 5789. These routes are not generated, because `google.api.http` cannot pass a body through
@@ -19,31 +20,30 @@ use crate::proto::v1::{
 use crate::rest::conditions::entity_tag;
 use crate::rest::decode::errors;
 use crate::rest::fields;
-use crate::rest::paths;
+use crate::rest::paths::{self, BodyFormat};
 use crate::rest::transcode::to_json;
-use crate::rest::{Body, error_response, json_response};
+use crate::rest::{Body, BufferedRequest, error_response, json_response};
 
 /// The `Accept-Patch` header: the media types of JSON Merge Patch and JSON Patch.
 const PATCH_TYPES: &str = "application/merge-patch+json, application/json-patch+json";
 
 impl Api {
-    /// Serves a request for the document at `key`. Returns `None` if the method is not GET, PUT,
-    /// PATCH or DELETE.
-    pub(crate) async fn document(
+    /// Serves a request for the value at `key`. Returns `None` if `format` does not support the method.
+    pub(super) async fn document(
         &self,
-        method: &Method,
+        request: &BufferedRequest<'_>,
         key: String,
+        format: BodyFormat,
         query: &str,
-        headers: &HeaderMap,
-        call: Call,
-        body: Bytes,
     ) -> Option<Result<Response<Body>>> {
-        match *method {
-            Method::GET => Some(self.get_document(key, query, call).await),
-            Method::PUT => Some(self.put_document(key, query, body, call).await),
+        let call = request.call(self);
+        let body = request.content.clone();
+        match request.method {
+            Method::GET => Some(self.get_document(key, format, query, call).await),
+            Method::PUT => Some(self.put_document(key, format, query, body, call).await),
             // Boxed, so that the futures of the other methods stay small.
-            Method::PATCH => {
-                Some(Box::pin(self.patch_document(key, query, headers, body, call)).await)
+            Method::PATCH if format == BodyFormat::Json => {
+                Some(Box::pin(self.patch_document(key, query, request.headers, body, call)).await)
             }
             Method::DELETE => Some(self.delete_document(key, query, call).await),
             _ => None,
@@ -53,16 +53,24 @@ impl Api {
     async fn put_document(
         &self,
         key: String,
+        format: BodyFormat,
         query: &str,
         body: Bytes,
         call: Call,
     ) -> Result<Response<Body>> {
         let parameters = Parameters::parse(
             query,
-            &["ttl", "keepTtl", "lease", "ifVersion", "requestId", "comment"],
+            &["ttl", "keepTtl", "lease", "ifVersion", "ifExists", "requestId", "comment"],
         )?;
-        let text = String::from_utf8(body.into())
-            .map_err(|_| Error::new(Reason::InvalidJson, "the document is not UTF-8"))?;
+        // As in imports, text that is valid JSON becomes a document. It reads back the same either way.
+        let content = if format == BodyFormat::Json || validate::is_json(&body) {
+            let text = String::from_utf8(body.into())
+                .map_err(|_| Error::new(Reason::InvalidJson, "the document is not UTF-8"))?;
+            put_request::Content::Value(text)
+        } else {
+            put_request::Content::Raw(body)
+        };
+
         let request = PutRequest {
             key,
             ttl: parameters.number("ttl", Reason::InvalidTtl)?,
@@ -71,7 +79,8 @@ impl Api {
             comment: parameters.text("comment"),
             keep_ttl: parameters.flag("keepTtl")?,
             lease: parameters.number("lease", Reason::InvalidRequest)?,
-            content: Some(put_request::Content::Value(text)),
+            if_exists: parameters.flag("ifExists")?,
+            content: Some(content),
         };
         answer(&self.put(request, call).await.map_err(validate::of_document)?)
     }
@@ -111,16 +120,39 @@ impl Api {
         Ok(response)
     }
 
-    async fn get_document(&self, key: String, query: &str, call: Call) -> Result<Response<Body>> {
+    async fn get_document(
+        &self,
+        key: String,
+        format: BodyFormat,
+        query: &str,
+        call: Call,
+    ) -> Result<Response<Body>> {
         let parameters = Parameters::parse(query, &["consistency", "pointer"])?;
         let (consistency, pointer) = (parameters.consistency()?, parameters.text("pointer"));
         let found = self.get(GetRequest { key, consistency, pointer }, call).await?;
-        let Some(get_response::Content::Value(text)) = found.content else {
-            let message =
-                "the key holds raw bytes, not a JSON document; read it at /api/v1/kv/{key}";
-            return Err(Error::new(Reason::InvalidValue, message));
+
+        let mut response = match (format, found.content) {
+            (BodyFormat::Json, Some(get_response::Content::Value(text))) => {
+                json_response(StatusCode::OK, text.into_bytes())
+            }
+            (BodyFormat::Text, Some(get_response::Content::Value(text))) => {
+                text_response(text.into())
+            }
+            (BodyFormat::Text, Some(get_response::Content::Raw(bytes)))
+                if str::from_utf8(&bytes).is_ok() =>
+            {
+                text_response(bytes)
+            }
+            (BodyFormat::Json, _) => {
+                let message = "the key holds raw bytes, not a JSON document; read it at /api/v1/kv/{key}, or as text at /api/v1/text/{key}";
+                return Err(Error::new(Reason::InvalidValue, message));
+            }
+            (BodyFormat::Text, _) => {
+                let message =
+                    "the key holds raw bytes that are not UTF-8; read it at /api/v1/kv/{key}";
+                return Err(Error::new(Reason::InvalidValue, message));
+            }
         };
-        let mut response = json_response(StatusCode::OK, text.into_bytes());
         response.headers_mut().insert(header::ETAG, entity_tag(found.version));
         Ok(response)
     }
@@ -149,6 +181,15 @@ fn unsupported_patch(media_type: &str) -> Response<Body> {
     let mut response = error_response(&Error::new(Reason::InvalidRequest, message));
     *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     response.headers_mut().insert("accept-patch", HeaderValue::from_static(PATCH_TYPES));
+    response
+}
+
+fn text_response(text: Bytes) -> Response<Body> {
+    let mut response = Response::new(Body::from(text));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    // Stored text must never run as a page or a script in the console's origin.
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 

@@ -1,4 +1,5 @@
-//! The `values=json` parameter, which embeds documents in messages as plain JSON.
+//! The `values=json` parameter, which embeds documents in messages as plain JSON, and the
+//! `rawText=true` parameter, which returns raw values as text instead of base64.
 //!
 //! The decoder reads embedded documents directly. Responses are serialized with JSON text in strings,
 //! which this module unquotes. Neither direction builds a tree, so a document keeps its numbers,
@@ -6,14 +7,15 @@
 
 use std::ops::Range;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use kvstore_internal_net::proto::routes::Route;
 use serde::Deserialize as _;
 use serde_json::value::RawValue;
 
 use crate::error::{Error, Reason, Result};
 use crate::rest::fields::{self, Text};
-
-const PARAMETER: &str = "values";
+use crate::types::as_text;
 
 /// The fields that hold JSON text, in lowerCamelCase and snake_case. No message that has documents
 /// uses these names for anything else.
@@ -39,12 +41,20 @@ pub(super) const FIELDS: [&str; 18] = [
 ];
 
 /// The form of the documents in a call's messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum ValueForm {
     /// JSON text in a string, as in the proto3 JSON mapping.
+    #[default]
     Quoted,
     /// Plain JSON.
     Embedded,
+}
+
+/// The form of the documents and the raw values in a response.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct ResponseForm {
+    pub(super) values: ValueForm,
+    has_raw_text: bool,
 }
 
 /// The handling of line breaks between the tokens of an embedded document.
@@ -55,10 +65,17 @@ pub(super) enum LineBreaks {
     Replace,
 }
 
-impl ValueForm {
-    /// Converts a serialized response or stream frame to this form. The result is
-    /// never longer than `json`.
+impl ResponseForm {
+    /// Converts a serialized response or stream frame to this form.
     pub(super) fn response(self, json: Vec<u8>, breaks: LineBreaks) -> Vec<u8> {
+        let json = if self.has_raw_text { with_raw_text(&json) } else { json };
+        self.values.response(json, breaks)
+    }
+}
+
+impl ValueForm {
+    /// The result is never longer than `json`.
+    fn response(self, json: Vec<u8>, breaks: LineBreaks) -> Vec<u8> {
         if self == Self::Quoted {
             return json;
         }
@@ -73,27 +90,77 @@ impl ValueForm {
     }
 }
 
-/// Returns `query` without `values=json`, or `None` if it does not have that parameter.
+/// Returns `query` without `values` and `rawText`, and the form that they select. Returns `None` if it
+/// has neither parameter.
 ///
 /// # Errors
 ///
-/// UNKNOWN_FIELD if the route has no documents. INVALID_REQUEST for a value other than `json`.
-pub(super) fn take_parameter(route: &Route, query: &str) -> Result<Option<String>> {
-    if !query.contains(PARAMETER) {
+/// UNKNOWN_FIELD if the route has no documents. INVALID_REQUEST for a repeated or invalid parameter.
+pub(super) fn take_parameters(
+    route: &Route,
+    query: &str,
+) -> Result<Option<(String, ResponseForm)>> {
+    if !["values", "rawText", "raw_text"].iter().any(|name| query.contains(name)) {
         return Ok(None);
     }
-    let (own, others): (Vec<_>, Vec<_>) =
-        query.split('&').partition(|pair| pair.split('=').next() == Some(PARAMETER));
-    let [pair, repeated @ ..] = &own[..] else { return Ok(None) };
-    let is_json = fields::parameters(pair).any(|(_, value)| value == "json");
-    let (reason, message) = if !route.has_documents {
-        (Reason::UnknownField, "this call has no documents; remove the parameter values")
-    } else if is_json && repeated.is_empty() {
-        return Ok(Some(others.join("&")));
-    } else {
-        (Reason::InvalidRequest, "the parameter values must be given once, as values=json")
+
+    let mut pairs: Vec<_> = query.split('&').collect();
+    let mut take = |name: &'static str, allowed: &[&'static str]| {
+        let is_own = |pair: &mut &str| {
+            fields::is_same_name(name, pair.split('=').next().unwrap_or_default())
+        };
+        let own: Vec<_> = pairs.extract_if(.., is_own).collect();
+        let [pair, repeated @ ..] = &own[..] else { return Ok(None) };
+
+        let value =
+            allowed.iter().find(|it| fields::parameters(pair).any(|(_, value)| value == **it));
+        let (reason, message) = if !route.has_documents {
+            (
+                Reason::UnknownField,
+                format!("this call has no documents; remove the parameter {name}"),
+            )
+        } else if value.is_some() && repeated.is_empty() {
+            return Ok(value.copied());
+        } else {
+            (
+                Reason::InvalidRequest,
+                format!("the parameter {name} must be given once, as {name}={}", allowed[0]),
+            )
+        };
+        Err(Error::new(reason, message).with("field", name))
     };
-    Err(Error::new(reason, message).with("field", PARAMETER))
+
+    let values = take("values", &["json"])?.map_or(ValueForm::Quoted, |_| ValueForm::Embedded);
+    let has_raw_text = take("rawText", &["true", "false"])? == Some("true");
+    Ok(Some((pairs.join("&"), ResponseForm { values, has_raw_text })))
+}
+
+/// Replaces each member `raw` whose bytes are text with a member `rawText`. The documents in `json`
+/// must still be quoted, so that their own members are not mistaken for fields.
+fn with_raw_text(json: &[u8]) -> Vec<u8> {
+    let mut output = Vec::with_capacity(json.len());
+    let mut rest = json;
+    while let Some(string) = find_string(rest) {
+        let (copied, after) = rest.split_at(string.end);
+        output.extend_from_slice(copied);
+        rest = after;
+        if &copied[string.start..] != br#""raw""# || !rest.starts_with(b":\"") {
+            continue;
+        }
+
+        let value = find_string(rest).expect("a serialized string is closed");
+        let bytes = BASE64.decode(&rest[value.start + 1..value.end - 1]).expect("bytes are base64");
+        if let Some(text) = as_text(&bytes) {
+            output.truncate(output.len() - string.len());
+            output.extend_from_slice(br#""rawText":"#);
+            serde_json::to_writer(&mut output, text).expect("a vector accepts all writes");
+            rest = &rest[value.end..];
+        }
+    }
+
+    output.extend_from_slice(rest);
+    output.shrink_to_fit();
+    output
 }
 
 /// Returns a request body without its embedded documents. If `is_map`, every member is a document.
@@ -171,6 +238,17 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn only_raw_members_that_hold_text_are_replaced(text in r#"(raw|[":\\é\n]){0,8}"#) {
+            let raw = BASE64.encode(&text);
+            let lookalike = json!({"raw": raw}).to_string();
+            let items = |first| json!([first, {"key": "raw", "raw": "AP8="}, {"key": text, "value": lookalike}]);
+
+            let replaced = with_raw_text(items(json!({"key": "raw", "raw": raw})).to_string().as_bytes());
+            let replaced: serde_json::Value = serde_json::from_slice(&replaced).expect("JSON");
+            prop_assert_eq!(replaced, items(json!({"key": "raw", "rawText": text})));
+        }
+
         #[test]
         fn documents_keep_their_bytes_in_both_directions(document in documents(), key in r#"(value|[":\\]){1,4}"#) {
             let body = format!(

@@ -43,9 +43,9 @@ pub(super) fn decode<M: prost::Message + Default>(
         return Err(Error::new(Reason::UnknownPath, "the request is not for an RPC"));
     };
 
-    let stripped = embedded::take_parameter(route, query)?;
-    let values = if stripped.is_some() { ValueForm::Embedded } else { ValueForm::Quoted };
-    let query = stripped.as_deref().unwrap_or(query);
+    let stripped = embedded::take_parameters(route, query)?;
+    let values = stripped.as_ref().map_or(ValueForm::Quoted, |(_, form)| form.values);
+    let query = stripped.as_ref().map_or(query, |(query, _)| query);
     Input { route, variable: &variable, query, body, values }.decode(3)?.into_message()
 }
 

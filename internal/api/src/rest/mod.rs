@@ -8,8 +8,9 @@
 //! * `conditions`: HTTP preconditions, converted to key versions.
 //! * `decode`: merges path, query and body into the request message of an RPC.
 //! * `transcode`: calls the RPC and encodes its response.
-//! * `documents`: plain JSON documents.
-//! * `embedded`: documents as plain JSON within the other messages (`values=json`).
+//! * `documents`: plain JSON documents and text.
+//! * `embedded`: documents as plain JSON within the other messages (`values=json`), and raw
+//!   values as text (`rawText=true`).
 //! * `sse`: watch streams as JSON lines or server-sent events.
 //! * `console`: the static files of the web console.
 
@@ -39,8 +40,8 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use self::body::Incoming;
 use self::conditions::{Conditions, NO_VERSION, version_of};
 use self::decode::Input;
-use self::embedded::ValueForm;
-use self::paths::Target;
+use self::embedded::{ResponseForm, ValueForm};
+use self::paths::{BodyFormat, Target};
 use super::call::{self, Call};
 use super::kv::validate;
 use super::memory::{COVERED_BYTES, CallMemory, ELEMENT_BYTES};
@@ -78,7 +79,7 @@ struct BufferedRequest<'a> {
     headers: &'a HeaderMap,
     extensions: &'a http::Extensions,
     content: Bytes,
-    values: ValueForm,
+    form: ResponseForm,
 }
 
 impl BufferedRequest<'_> {
@@ -91,7 +92,7 @@ impl BufferedRequest<'_> {
     /// searched, because it is the value to store.
     fn field(&self, name: &str) -> Option<String> {
         let body = match self.target {
-            Target::Document(_) => &[][..],
+            Target::Document(..) => &[][..],
             Target::Rpc(..) | Target::WrongMethod => &self.content,
         };
         fields::find(name, &self.query, body)
@@ -133,6 +134,10 @@ impl Rest {
         let mut caller = call::caller(&head.extensions);
         self.api.renew(&mut caller)?;
 
+        let content = match target {
+            Target::Document(_, BodyFormat::Text) => charset::plain_text(&head.headers, content)?,
+            _ => charset::utf8(&head.headers, content)?,
+        };
         let mut request = BufferedRequest {
             method,
             path,
@@ -142,14 +147,14 @@ impl Rest {
             memory: CallMemory::of(&head.extensions),
             headers: &head.headers,
             extensions: &head.extensions,
-            content: charset::utf8(&head.headers, content)?,
-            values: ValueForm::Quoted,
+            content,
+            form: ResponseForm::default(),
         };
         if let Target::Rpc(route, _) = request.target
-            && let Some(query) = embedded::take_parameter(route, &request.query)?
+            && let Some((query, form)) = embedded::take_parameters(route, &request.query)?
         {
             request.query = query.into();
-            request.values = ValueForm::Embedded;
+            request.form = form;
         }
 
         self.charge_fields(&request)?;
@@ -171,13 +176,13 @@ impl Rest {
 
     /// Counts the estimated size of the parsed request body against the client's memory budget.
     fn charge_fields(&self, request: &BufferedRequest<'_>) -> Result<()> {
-        let is_document = matches!(request.target, Target::Document(_))
+        let is_document = matches!(request.target, Target::Document(..))
             && matches!(request.method, Method::PUT | Method::PATCH);
         if is_document || request.content.len() <= COVERED_BYTES {
             return Ok(());
         }
 
-        let entries = match (&request.target, request.values) {
+        let entries = match (&request.target, request.form.values) {
             (Target::Rpc(route, _), ValueForm::Embedded) => {
                 elements::in_json(&embedded::without_documents(&request.content, route.body != "*"))
             }
@@ -219,7 +224,7 @@ impl Rest {
                 })
             }
             Method::PUT | Method::PATCH | Method::DELETE => self.write(request, &conditions).await,
-            _ if matches!(request.target, Target::Document(_)) => Ok(not_allowed(request.path)),
+            _ if matches!(request.target, Target::Document(..)) => Ok(not_allowed(request.path)),
             _ => Err(names_no_key()),
         }
     }
@@ -294,22 +299,15 @@ impl Rest {
 
     /// Runs the request with `query` in place of the original query string.
     async fn run(&self, request: &BufferedRequest<'_>, query: &str) -> Result<Response<Body>> {
-        let BufferedRequest { method, path, headers, content, .. } = request;
+        let BufferedRequest { path, content, .. } = request;
         match &request.target {
-            Target::Document(key) => {
-                let call = request.call(&self.api);
-                let served = self.api.document(
-                    method,
-                    key.to_string(),
-                    query,
-                    headers,
-                    call,
-                    content.clone(),
-                );
+            Target::Document(key, format) => {
+                let served = self.api.document(request, key.to_string(), *format, query);
                 served.await.unwrap_or_else(|| Ok(not_allowed(path)))
             }
             Target::Rpc(route, variable) => {
-                let input = Input { route, variable, query, body: content, values: request.values };
+                let input =
+                    Input { route, variable, query, body: content, values: request.form.values };
                 let wire = input.decode(self.api.limits().batch_entries)?;
                 let served = transcode::serve(&self.api, route.rpc, wire, request).await;
                 Ok(served.unwrap_or_else(|error| error_response(&validate::with_rest_hint(error))))

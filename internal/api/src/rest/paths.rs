@@ -15,6 +15,9 @@ use crate::error::{Error, Reason, Result};
 /// of the path is a key.
 const DOCUMENTS: &str = "/api/v1/json";
 
+/// Like [`DOCUMENTS`], for values that are any text, such as YAML.
+const TEXTS: &str = "/api/v1/text";
+
 /// The endpoint that grants and lists leases. A further segment is a lease id.
 const LEASES: &str = "/api/v1/leases";
 
@@ -35,10 +38,17 @@ pub const POLL: &str = "/api/v1/poll";
 pub(super) enum Target<'a> {
     /// An RPC, with the decoded value of the path's variable.
     Rpc(&'static Route, Cow<'a, str>),
-    /// The document under this key.
-    Document(Cow<'a, str>),
+    /// The value of this key, which is the body of the request or the response.
+    Document(Cow<'a, str>, BodyFormat),
     /// A path that supports only other methods.
     WrongMethod,
+}
+
+/// The format of a body that is a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BodyFormat {
+    Json,
+    Text,
 }
 
 impl<'a> Target<'a> {
@@ -49,8 +59,10 @@ impl<'a> Target<'a> {
     /// UNKNOWN_PATH. INVALID_KEY if the key is empty, has malformed percent-encoding, or is not
     /// UTF-8. INVALID_REQUEST for another invalid variable.
     pub(super) fn parse(method: &Method, path: &'a str) -> Result<Self> {
-        if let Some(encoded) = below(path, DOCUMENTS) {
-            return decode_key(encoded).map(Self::Document);
+        for (prefix, format) in [(DOCUMENTS, BodyFormat::Json), (TEXTS, BodyFormat::Text)] {
+            if let Some(encoded) = below(path, prefix) {
+                return Ok(Self::Document(decode_key(encoded)?, format));
+            }
         }
 
         // A literal route, such as `/api/v1/kv/range`, takes precedence over `/api/v1/kv/{key}`.
@@ -78,7 +90,7 @@ impl<'a> Target<'a> {
     /// Returns the key at the end of the path.
     pub(super) fn key(&self) -> Option<&str> {
         match self {
-            Self::Rpc(Route { variable: "key", .. }, key) | Self::Document(key) => Some(key),
+            Self::Rpc(Route { variable: "key", .. }, key) | Self::Document(key, _) => Some(key),
             _ => None,
         }
     }
@@ -130,6 +142,9 @@ pub(super) fn is_of_keys(path: &str) -> bool {
 pub(super) fn allowed_methods(path: &str) -> String {
     if below(path, DOCUMENTS).is_some() {
         return "GET, HEAD, PUT, DELETE, PATCH".to_owned();
+    }
+    if below(path, TEXTS).is_some() {
+        return "GET, HEAD, PUT, DELETE".to_owned();
     }
 
     let mut methods = vec!["GET", "PUT", "PATCH", "DELETE", "POST"];

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::conditions::entity_tag;
 use super::decode::Wire;
-use super::embedded::{LineBreaks, ValueForm};
+use super::embedded::{LineBreaks, ResponseForm};
 use super::sse::{self, StreamFormat};
 use super::{BufferedRequest, json_response};
 use crate::admin::users;
@@ -26,13 +26,13 @@ pub(super) async fn serve(
     wire: Wire,
     request: &BufferedRequest<'_>,
 ) -> Result<Response<Body>> {
-    let &BufferedRequest { ref caller, headers, values, .. } = request;
+    let &BufferedRequest { ref caller, headers, form, .. } = request;
     let call = || request.call(api);
 
     let json = match rpc {
-        "Get" => return get(api, wire, call(), values).await,
-        "Scan" => return scan(api, wire, call(), headers, values),
-        "Watch" => return watch(api, wire, call(), headers, values).await,
+        "Get" => return get(api, wire, call(), form).await,
+        "Scan" => return scan(api, wire, call(), headers, form),
+        "Watch" => return watch(api, wire, call(), headers, form).await,
         "WhoAmI" => to_json(&users::describe(caller)),
         "GetAccess" => to_json(&api.users(caller)?),
         "SetRole" => to_json(&api.set_role(wire.into_message()?, headers, caller).await?),
@@ -56,7 +56,7 @@ pub(super) async fn serve(
             visit_unary(rpc, UnaryCall { api, wire, call: call() }).ok_or_else(missing)?.await
         }
     }?;
-    Ok(json_response(StatusCode::OK, values.response(json, LineBreaks::Keep)))
+    Ok(json_response(StatusCode::OK, form.response(json, LineBreaks::Keep)))
 }
 
 /// Runs any unary operation of the operation table.
@@ -77,7 +77,7 @@ impl<'a> UnaryVisitor for UnaryCall<'a> {
     }
 }
 
-async fn get(api: &Api, wire: Wire, call: Call, values: ValueForm) -> Result<Response<Body>> {
+async fn get(api: &Api, wire: Wire, call: Call, form: ResponseForm) -> Result<Response<Body>> {
     let found = api.get(wire.into_message()?, call).await?;
     // The response for a key with a TTL contains the remaining seconds. It changes every second, so
     // it gets no ETag. Nor does a leased key, because Touch detaches the lease without changing the
@@ -86,7 +86,7 @@ async fn get(api: &Api, wire: Wire, call: Call, values: ValueForm) -> Result<Res
     let json = to_json(&found)?;
     drop(found);
 
-    let mut response = json_response(StatusCode::OK, values.response(json, LineBreaks::Keep));
+    let mut response = json_response(StatusCode::OK, form.response(json, LineBreaks::Keep));
     response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
     Ok(response)
 }
@@ -96,13 +96,13 @@ fn scan(
     wire: Wire,
     call: Call,
     headers: &HeaderMap,
-    values: ValueForm,
+    form: ResponseForm,
 ) -> Result<Response<Body>> {
     let items = api.counted("rest", api.scan(wire.into_message()?, call)?);
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|it| it.to_str().ok());
     let encoding = StreamEncoding::from_accept_values(accepted);
 
-    let mut response = Response::new(Body::from_stream(frames(items, encoding, values)));
+    let mut response = Response::new(Body::from_stream(frames(items, encoding, form)));
     let content_type = HeaderValue::from_static(encoding.content_type());
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     Ok(response)
@@ -113,7 +113,7 @@ async fn watch(
     wire: Wire,
     call: Call,
     headers: &HeaderMap,
-    values: ValueForm,
+    form: ResponseForm,
 ) -> Result<Response<Body>> {
     let mut request: WatchRequest = wire.into_message()?;
     sse::resume(&mut request, headers);
@@ -121,7 +121,7 @@ async fn watch(
     let messages = api.counted("rest", api.watch(request, call).await?);
 
     let format = StreamFormat::of(headers);
-    let lines = frames(messages, StreamEncoding::NdJson, values);
+    let lines = frames(messages, StreamEncoding::NdJson, form);
     let mut response = Response::new(format.body(wants_state, lines));
     format.mark(&mut response);
     Ok(response)
@@ -132,13 +132,13 @@ async fn watch(
 fn frames<T: Serialize + 'static>(
     messages: impl Stream<Item = Result<T>> + Send + 'static,
     encoding: StreamEncoding,
-    values: ValueForm,
+    form: ResponseForm,
 ) -> impl Stream<Item = std::io::Result<Vec<u8>>> + Send + 'static {
     let breaks =
         if encoding == StreamEncoding::JsonArray { LineBreaks::Keep } else { LineBreaks::Replace };
     StreamingResponse::encode(messages.map_err(|error| status::to_rest(&error)), encoding)
         .into_frames()
-        .map_ok(move |frame| values.response(frame, breaks))
+        .map_ok(move |frame| form.response(frame, breaks))
         .map_err(|status| std::io::Error::other(status.message().to_owned()))
 }
 

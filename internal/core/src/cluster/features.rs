@@ -132,6 +132,8 @@ pub enum Capability {
     QuotaBalances,
     /// `PipelineService`, which a client behind a load balancer may call on any node.
     Pipelining,
+    /// Puts with `if_exists`, a field that older nodes would ignore.
+    ExistenceConditions,
 }
 
 impl Capability {
@@ -189,7 +191,10 @@ impl Capability {
             | Self::Aggregates
             | Self::Usage
             | Self::Quotas => 6,
-            Self::ConsistentHistory | Self::QuotaBalances | Self::Pipelining => 7,
+            Self::ConsistentHistory
+            | Self::QuotaBalances
+            | Self::Pipelining
+            | Self::ExistenceConditions => 7,
         }
     }
 
@@ -250,6 +255,7 @@ impl Capability {
             Self::ConsistentHistory => "past reads, patterns and prefix purges of the history",
             Self::QuotaBalances => "transactions that free a full tenant",
             Self::Pipelining => "pipelined calls",
+            Self::ExistenceConditions => "puts with if_exists",
         }
     }
 }

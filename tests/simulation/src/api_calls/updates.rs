@@ -62,6 +62,12 @@ async fn errors_name_the_operation_and_the_pointer_and_change_nothing() {
         (PUT, put("ttl", 5), "INVALID_REQUEST", "at most one"),
         (PUT, put("ifVersion", 0), "INVALID_REQUEST", "lease id is 0"),
         (PUT, put("ifVersion", 5), "LEASE_NOT_FOUND", "lease 5"),
+        (
+            PUT,
+            json!({"key": "none", "value": "1", "ifExists": true}),
+            "KEY_NOT_FOUND",
+            "does not exist",
+        ),
         ("txn", add("a"), "INVALID_POINTER", "operations[0]: \"a\""),
         ("txn", add("/a"), "INVALID_VALUE", "operations[0]: cannot add to \"/a\""),
         ("txn", add("/b/c"), "FIELD_NOT_FOUND", "/b/c"),
@@ -125,4 +131,13 @@ async fn commands_that_older_nodes_cannot_decode_need_cluster_version_3() {
     }
     let add = json!({"operations": [{"add": {"key": "k", "by": 1}}]});
     assert_eq!(post(&bench, "txn", add).await["succeeded"], true);
+}
+
+#[tokio::test]
+async fn if_exists_needs_cluster_version_7_because_older_nodes_ignore_it() {
+    let cluster = FakeCluster::new(SHARDS);
+    cluster.change(|ring| ring.cluster_version = 6);
+    let error =
+        post(&Bench::new(cluster), PUT, json!({"key": "k", "value": "1", "ifExists": true})).await;
+    assert_eq!(error["details"][0]["reason"], "FAILED_PRECONDITION", "{error}");
 }

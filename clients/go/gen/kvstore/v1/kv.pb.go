@@ -261,15 +261,18 @@ type PutRequest struct {
 	// unique id for each write: a shard rejects a different write that reuses an id with
 	// INVALID_REQUEST_ID.
 	RequestId *string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
-	// Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
-	// Needs cluster version 3.
+	// Keeps the key's current TTL or lease. A missing key is created without a TTL, unless `if_exists`
+	// is set. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
 	KeepTtl bool `protobuf:"varint,7,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
 	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
 	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
 	Lease *uint64 `protobuf:"varint,8,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	// A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
 	// covers a written key, because the comment would be lost. Needs cluster version 6.
-	Comment       *string `protobuf:"bytes,9,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
+	Comment *string `protobuf:"bytes,9,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
+	// Write only if the key exists, whatever its version. A missing key returns NOT_FOUND with reason
+	// KEY_NOT_FOUND. Cannot be combined with `if_version`. Needs cluster version 7.
+	IfExists      bool `protobuf:"varint,10,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -376,6 +379,13 @@ func (x *PutRequest) GetComment() string {
 		return *x.Comment
 	}
 	return ""
+}
+
+func (x *PutRequest) GetIfExists() bool {
+	if x != nil {
+		return x.IfExists
+	}
+	return false
 }
 
 type isPutRequest_Content interface {
@@ -10260,7 +10270,7 @@ var File_kvstore_v1_kv_proto protoreflect.FileDescriptor
 const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"\x13kvstore/v1/kv.proto\x12\n" +
-	"kvstore.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17google/rpc/status.proto\"\xc5\x02\n" +
+	"kvstore.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17google/rpc/status.proto\"\xe2\x02\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
@@ -10273,7 +10283,9 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"request_id\x18\x06 \x01(\tH\x03R\trequestId\x88\x01\x01\x12\x19\n" +
 	"\bkeep_ttl\x18\a \x01(\bR\akeepTtl\x12\x19\n" +
 	"\x05lease\x18\b \x01(\x04H\x04R\x05lease\x88\x01\x01\x12\x1d\n" +
-	"\acomment\x18\t \x01(\tH\x05R\acomment\x88\x01\x01B\t\n" +
+	"\acomment\x18\t \x01(\tH\x05R\acomment\x88\x01\x01\x12\x1b\n" +
+	"\tif_exists\x18\n" +
+	" \x01(\bR\bifExistsB\t\n" +
 	"\acontentB\x06\n" +
 	"\x04_ttlB\r\n" +
 	"\v_if_versionB\r\n" +

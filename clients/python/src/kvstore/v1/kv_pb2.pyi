@@ -176,6 +176,7 @@ class PutRequest(google.protobuf.message.Message):
     KEEP_TTL_FIELD_NUMBER: builtins.int
     LEASE_FIELD_NUMBER: builtins.int
     COMMENT_FIELD_NUMBER: builtins.int
+    IF_EXISTS_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
     value: builtins.str
@@ -199,8 +200,8 @@ class PutRequest(google.protobuf.message.Message):
     INVALID_REQUEST_ID.
     """
     keep_ttl: builtins.bool
-    """Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
-    Needs cluster version 3.
+    """Keeps the key's current TTL or lease. A missing key is created without a TTL, unless `if_exists`
+    is set. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
     """
     lease: builtins.int
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
@@ -209,6 +210,10 @@ class PutRequest(google.protobuf.message.Message):
     comment: builtins.str
     """A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
     covers a written key, because the comment would be lost. Needs cluster version 6.
+    """
+    if_exists: builtins.bool
+    """Write only if the key exists, whatever its version. A missing key returns NOT_FOUND with reason
+    KEY_NOT_FOUND. Cannot be combined with `if_version`. Needs cluster version 7.
     """
     def __init__(
         self,
@@ -222,9 +227,10 @@ class PutRequest(google.protobuf.message.Message):
         keep_ttl: builtins.bool = ...,
         lease: builtins.int | None = ...,
         comment: builtins.str | None = ...,
+        if_exists: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_version", b"if_version", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_version", b"if_version", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_exists", b"if_exists", "if_version", b"if_version", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
     @typing.overload

@@ -50,6 +50,7 @@ fn conversions_move_every_released_field() {
         if_version: Some(4),
         request_id: Some("id".to_owned()),
         comment: None,
+        if_exists: false,
     };
     let encoded = put.encode_to_vec();
     let key_address = put.key.as_ptr();

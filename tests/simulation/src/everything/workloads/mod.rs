@@ -26,6 +26,7 @@ mod key_history;
 mod leader_moves;
 mod leases;
 mod lists;
+mod logouts;
 mod metadata;
 mod one_shard;
 mod pages;
@@ -114,6 +115,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(quotas::Quotas::default()));
         workloads.push(Box::new(activity::Activity));
         workloads.push(Box::new(pipelines::Pipelines));
+        workloads.push(Box::new(logouts::Logouts::default()));
     }
     workloads
 }
