@@ -3,6 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tonic_types::StatusExt as _;
@@ -178,6 +181,54 @@ async fn following_the_plans_of_two_tenants_stays_within_the_limits() {
     ] {
         let scan = filter_plan(&client, prefix, "f").await;
         assert!(scan["scanReason"].as_str().is_some_and(|it| it.contains(remark)), "{scan}");
+    }
+}
+
+/// Runs the list and the count of every combination of filters in a random order, and follows all advice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn list_with_three_optional_filters_and_two_orders_stays_within_the_limit() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+    let tests = [
+        json!({"pointer": "/status", "equal": 1}),
+        json!({"pointer": "/owner", "equal": 1}),
+        json!({"pointer": "/due", "less": 150}),
+    ];
+
+    for seed in seeds(4) {
+        let prefix = format!("tasks{seed}/");
+        let task = |n: u32| json!({"status": n % 2, "owner": n % 3, "due": n, "created": n, "rank": n % 7});
+        client.store(&(0..200).map(|n| (format!("{prefix}{n}"), task(n))).collect()).await;
+
+        let mut queries = Vec::new();
+        for chosen in 0..8 {
+            let filter: Vec<_> =
+                (0..3).filter(|at| chosen >> at & 1 == 1).map(|at| &tests[at]).collect();
+            for sort in [json!([]), json!(["-/created"]), json!(["/rank"])] {
+                queries.push(
+                    json!({"prefix": prefix, "filter": filter, "sort": sort, "explain": true}),
+                );
+            }
+        }
+        queries.shuffle(&mut StdRng::seed_from_u64(seed));
+
+        for query in queries.iter().chain(&queries) {
+            let advice = match client.query(query).await {
+                Ok(page) => page["plan"]["advice"].as_str().expect("a plan").to_owned(),
+                Err(error) => command(&error).to_owned(),
+            };
+            if !advice.is_empty() {
+                follow(&node.grpc_url(), &advice);
+            }
+            client.query(query).await.expect("the advice suffices");
+        }
+
+        let indexes = client.indexes().await;
+        assert!(indexes.len() < 8, "{indexes:?}");
+        for index in indexes {
+            let name = index["name"].as_str().expect("a name");
+            client.send(&format!("DELETE indexes/{name}"), &Value::Null).await.expect("dropped");
+        }
     }
 }
 

@@ -3,6 +3,11 @@
 //! A cluster has few indexes, so the recommendation should serve the same query of every tenant, but
 //! cover no other collection. `fields.rs` chooses the fields, and `layout.rs` the keys. The stored keys
 //! are not consulted, because the client may not be allowed to learn about them.
+//!
+//! A list with n optional filters has 2^n queries for each ordering, so they must share indexes. An
+//! ordering gets at most two: one that starts with the filters of its first query, and one without
+//! filters, which serves all other queries. A plan recommends only an index that starts with a field
+//! with which no usable index starts, so each filter adds at most one more.
 
 mod fields;
 mod layout;
@@ -56,7 +61,8 @@ pub(super) fn with_advice(
     selection: &Selection,
 ) -> Error {
     let existing = definitions(catalog);
-    let index = match recommend(&existing, query.range(), selection) {
+    let fields = ordering_fields(&existing, query.range(), selection);
+    let index = match recommend(&existing, query.range(), selection, &fields) {
         Ok(index) => index,
         Err(why) => return Error::new(reason, format!("{problem}, but {why}")),
     };
@@ -65,6 +71,10 @@ pub(super) fn with_advice(
     let replaced = replaced_names(&existing, &index, selection);
     let Some(limit) = IndexLimit::exceeded_by(&index, &existing) else {
         let remark = replaced.map(|names| format!("it replaces {names}"));
+        let omits_filters = fields != fields::choose(selection, &[]);
+        let remark = remark.or_else(|| {
+            omits_filters.then(|| "it serves this ordering with any filter".to_owned())
+        });
         let remark = remark.or_else(|| layout_remark(&index, query.range(), selection));
         let remark = remark.map(|text| format!(" ({text})")).unwrap_or_default();
         let message = format!("{problem}; create one{remark} with: {command}");
@@ -73,11 +83,52 @@ pub(super) fn with_advice(
 
     let (max, unit) = describe_limit(&limit);
     let dropped = replaced.map(|names| format!("{names}, which this index replaces"));
+    let dropped = dropped.or_else(|| {
+        let name = same_ordering(&existing, query.range(), selection)?.name();
+        Some(format!("{name}, whose ordering this index also serves"))
+    });
     let dropped = dropped.as_deref().unwrap_or(ANY_INDEX);
     let message = format!(
         "{problem}, but the limit of {max} {unit} is reached; drop {dropped}, and then run: {command}"
     );
     Error::new(reason, message).with("command", command).with("limit", unit).with("max", max)
+}
+
+/// Chooses the fields for an ordered query that fails. They omit the filters if the ordering has been
+/// used with other filters, or if the keys have no index to spare for a second query.
+fn ordering_fields(
+    existing: &[&IndexDefinition],
+    range: KeyRange<'_>,
+    selection: &Selection,
+) -> Vec<Field> {
+    let is_last = covering(existing, range).count() + 1 >= INDEXES_PER_KEY_MAX;
+    if is_last || same_ordering(existing, range, selection).is_some() {
+        return selection.sort_fields().to_vec();
+    }
+    fields::choose(selection, &[])
+}
+
+/// Returns the index with the most fields that provides the query's ordering to this client, given
+/// suitable filters.
+fn same_ordering<'a>(
+    existing: &[&'a IndexDefinition],
+    range: KeyRange<'_>,
+    selection: &Selection,
+) -> Option<&'a IndexDefinition> {
+    let same = covering(existing, range).filter(|(index, scope_bytes)| {
+        *scope_bytes >= selection.readable_from
+            && index.stored_fields().ends_with(selection.sort_fields())
+    });
+    same.map(|(index, _)| index).max_by_key(|index| index.stored_fields().len())
+}
+
+/// Returns the indexes that cover `range`, each with the length of its scope.
+fn covering<'a>(
+    existing: &[&'a IndexDefinition],
+    range: KeyRange<'_>,
+) -> impl Iterator<Item = (&'a IndexDefinition, usize)> {
+    let shared = common_prefix(range).as_bytes();
+    existing.iter().filter_map(move |index| Some((*index, index.scope(shared)?.len())))
 }
 
 /// Recommends an index for a scanned query, unless no index would help or a `usable` index already
@@ -88,17 +139,22 @@ pub(super) fn for_scan(
     selection: &Selection,
     usable: &[&IndexDefinition],
 ) -> Option<ScanAdvice> {
-    let wanted = fields::choose(selection);
+    // A scan was cheaper than the usable indexes, so the tests of their first fields exclude too little.
+    let unselective: Vec<_> = usable.iter().map(|index| &index.fields()[0]).collect();
+    let wanted = fields::choose(selection, &unselective);
+    let all = fields::choose(selection, &[]);
     let suffices = |index: &&IndexDefinition| {
-        let leading = index.stored_fields().get(..wanted.len()).unwrap_or_default();
-        wanted.iter().all(|field| fields::contains(leading, field))
+        [&wanted, &all].into_iter().any(|wanted| {
+            let leading = index.stored_fields().get(..wanted.len()).unwrap_or_default();
+            wanted.iter().all(|field| fields::contains(leading, field))
+        })
     };
     if wanted.is_empty() || usable.iter().any(suffices) {
         return None;
     }
 
     let existing = definitions(catalog);
-    let index = recommend(&existing, query.range(), selection).ok()?;
+    let index = recommend(&existing, query.range(), selection, &wanted).ok()?;
     let remark = scan_remark(&existing, &index, query.range(), selection);
     Some(ScanAdvice { command: index.create_command(), remark })
 }
@@ -134,11 +190,12 @@ fn definitions(catalog: &ShardCatalog) -> Vec<&IndexDefinition> {
     catalog.indexes.iter().map(|index| &*index.definition).collect()
 }
 
-/// Returns an index that serves the query, and stays within the limits if that is possible.
+/// Returns an index with `fields` that covers the query, and stays within the limits if that is possible.
 fn recommend(
     existing: &[&IndexDefinition],
     range: KeyRange<'_>,
     selection: &Selection,
+    fields: &[Field],
 ) -> Result<IndexDefinition, String> {
     let shared = common_prefix(range);
     if shared.len() < selection.readable_from {
@@ -147,14 +204,13 @@ fn recommend(
         ));
     }
 
-    let fields = fields::choose(selection);
     let scope = Scope::new(shared, selection.readable_from);
-    let define = |coverage: Coverage<'_>| define(coverage, &fields, existing, selection);
+    let define = |coverage: Coverage<'_>| define(coverage, fields, existing, selection);
 
     // From the widest to the narrowest, which overlaps with the fewest indexes.
     let coverages = [
-        scope.widened(existing, &fields),
-        scope.widened(&[], &fields),
+        scope.widened(existing, fields),
+        scope.widened(&[], fields),
         Coverage::Prefix(scope.prefix, None),
         Coverage::Prefix(shared, None),
     ];
@@ -167,11 +223,10 @@ fn recommend(
     }
 
     // If the range's own keys are at the limit, every candidate needs one of their indexes dropped.
-    let covering = existing.iter().find(|index| index.scope(shared.as_bytes()).is_some());
-    for dropped in [None, covering] {
+    for dropped in [None, covering(existing, range).next().map(|(index, _)| index)] {
         let fits = |index: &&IndexDefinition| {
             let mut kept = existing.to_vec();
-            kept.retain(|other| Some(other) != dropped && !replaces(index, other));
+            kept.retain(|other| Some(*other) != dropped && !replaces(index, other));
             matches!(IndexLimit::exceeded_by(index, &kept), None | Some(IndexLimit::Total))
         };
         if let Some(index) = candidates.iter().find(fits) {

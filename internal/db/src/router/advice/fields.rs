@@ -1,6 +1,6 @@
 //! Chooses the fields of a recommended index: equality first, then the ordering or a range.
 
-use kvstore_json::{Field, MembershipTest, Test};
+use kvstore_json::{Field, MembershipTest, Pointer, Test};
 
 use crate::cluster::{INDEX_FIELDS_MAX, IndexDefinition};
 use crate::router::plan::{ELEMENT_TESTS_MAX, MERGED_RANGES_MAX};
@@ -11,8 +11,9 @@ const SET_VALUES_MAX: usize = 16;
 
 const RANGE_TESTS: [Test; 4] = [Test::Less, Test::LessOrEqual, Test::Greater, Test::GreaterOrEqual];
 
-/// Returns the fields in their stored directions. There are none if no index would help.
-pub(super) fn choose(selection: &Selection) -> Vec<Field> {
+/// Returns the fields in their stored directions. There are none if no index would help. The
+/// tests of the `ignored` pointers get no field.
+pub(super) fn choose(selection: &Selection, ignored: &[&Pointer]) -> Vec<Field> {
     let sorted = selection.sort_fields();
     let tested_with = |kinds: &'static [Test]| {
         let tests = selection.tests.iter().filter(move |it| kinds.contains(&it.test()));
@@ -26,8 +27,10 @@ pub(super) fn choose(selection: &Selection) -> Vec<Field> {
         candidates.extend(tested_with(&[Test::Missing]));
     }
     if sorted.is_empty() {
-        candidates.extend(tested_with(&RANGE_TESTS).next());
+        candidates.extend(tested_with(&RANGE_TESTS).find(|it| !ignored.contains(&it.pointer())));
     }
+
+    candidates.retain(|field| !ignored.contains(&field.pointer()));
 
     let mut fields = Vec::new();
     for field in candidates {

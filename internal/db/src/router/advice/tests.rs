@@ -28,7 +28,8 @@ impl Application {
         let selection = Selection { order, has_patterns: true, ..Selection::default() };
         let end = beyond_prefix(prefix.as_bytes());
         let range = KeyRange::new(prefix.as_bytes(), end.as_deref());
-        let index = recommend(&self.existing(), range, &selection).expect("advice");
+        let index = recommend(&self.existing(), range, &selection, selection.sort_fields())
+            .expect("advice");
         assert!(serves(&index), "{prefix}: {}", index.create_command());
         assert!(self.indexes.iter().all(|other| other.name() != index.name()));
 
