@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::error::Result;
 use super::notation::etcd_lease_id;
-use super::output::Output;
+use super::output::{Output, RawForm};
 use crate::api::timestamp_hint;
 use crate::config::{self, NodeSettings, Sources};
 use crate::net::tls::CallerSecurity;
@@ -175,6 +175,42 @@ impl OutputArgs {
     /// Prints the result of a completed action, as `text` or as the JSON `object`.
     pub fn done(&self, output: &mut Output, text: &str, object: &Value) -> Result<()> {
         if self.is_json() { output.json(object) } else { output.line(text) }
+    }
+}
+
+/// The output format of a command whose result is a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum TableFormat {
+    /// Human-readable text
+    Text,
+    /// JSON; one object per line if there are several results
+    Json,
+    /// A table for spreadsheets, which `kvstore batch --from kvstore-csv` reads back
+    Csv,
+}
+
+/// `--output` with CSV.
+#[derive(clap::Args)]
+pub struct TableOutputArgs {
+    /// Output format [default: text]
+    #[arg(long = "output", short = 'o', env = "KVSTORE_OUTPUT", value_name = "FORM")]
+    pub form: Option<TableFormat>,
+}
+
+/// `--raw-text`.
+#[derive(clap::Args)]
+pub struct RawTextArgs {
+    /// Print raw values that are text, such as YAML, as text instead of base64 [default: only in text
+    /// output to a terminal]
+    #[arg(long, conflicts_with = "keys_only")]
+    raw_text: bool,
+}
+
+impl RawTextArgs {
+    /// Returns the form of raw values. Without the option, programs always receive base64.
+    pub fn form(&self, is_text_output: bool) -> RawForm {
+        let is_for_people = is_text_output && Output::is_terminal();
+        if self.raw_text || is_for_people { RawForm::Text } else { RawForm::Base64 }
     }
 }
 

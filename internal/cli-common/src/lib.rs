@@ -19,7 +19,7 @@ use kvstore_bench as bench;
 use kvstore_internal_api as api;
 use kvstore_internal_backup as backup;
 use kvstore_internal_config as config;
-use kvstore_internal_core::command;
+use kvstore_internal_core::{command, types};
 use kvstore_internal_net::{net, proto};
 use kvstore_internal_server::server;
 use kvstore_storage::storage;

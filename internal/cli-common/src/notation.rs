@@ -12,9 +12,10 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgMatches, FromArgMatches as _};
 
 use super::args::Connection;
-use super::output::{Content, Item, print_message, quoted, visible};
+use super::output::{Content, Item, RawForm, print_message, quoted, visible};
 use crate::command::etcd::notation::{display, parse};
 use crate::proto::admin::GetKeyspaceRequest;
+use crate::types::as_text;
 
 /// The ids of the arguments that hold keys or bounds.
 const KEY_ARGUMENTS: [&str; 6] = ["key", "keys", "prefix", "start_of_keys", "start", "end"];
@@ -61,7 +62,7 @@ impl Notation {
     }
 
     /// Formats a key and its value on one line, separated by a tab.
-    pub fn item(self, item: &Item) -> String {
+    pub fn item(self, item: &Item, raw_form: RawForm) -> String {
         let key = self.key(&item.key);
         if self == Self::Etcd
             && let Some(Content::Raw(bytes)) = &item.content
@@ -69,7 +70,7 @@ impl Notation {
         {
             return format!("{key}\t{}", visible(text, false));
         }
-        item.to_text_with(&key)
+        item.to_text_with(&key, raw_form)
     }
 
     pub fn lease(self, id: u64) -> String {
@@ -79,12 +80,6 @@ impl Notation {
             Self::Etcd => format!("{id:016x}"),
         }
     }
-}
-
-/// Returns a value as text if it is UTF-8 whose only control characters are tabs and line breaks.
-pub fn as_text(bytes: &[u8]) -> Option<&str> {
-    let is_binary = |it: char| it.is_control() && !matches!(it, '\t' | '\n' | '\r');
-    str::from_utf8(bytes).ok().filter(|text| !text.contains(is_binary))
 }
 
 /// Returns the parser that converts an etcd key or bound to its native form.

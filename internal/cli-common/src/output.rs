@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::document::{compact, fits_on_one_line, is_widely_readable};
 use super::error::{Error, Result};
 use super::notation::Notation;
+use crate::types::as_text;
 
 /// Size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -123,6 +124,20 @@ pub enum Content {
     Raw(Vec<u8>),
 }
 
+/// The form of a raw value in a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RawForm {
+    Base64,
+    /// Text if the bytes are text, and otherwise base64.
+    Text,
+}
+
+impl RawForm {
+    fn text(self, bytes: &[u8]) -> Option<&str> {
+        if self == Self::Text { as_text(bytes) } else { None }
+    }
+}
+
 /// Extracts the value from any API message that has a `content` field.
 macro_rules! content {
     ($module:ident, $content:expr) => {
@@ -187,6 +202,11 @@ impl Item {
     /// them. If common JSON parsers would fail on the document, only `text` is written, so that
     /// they can still read the rest of the listing.
     pub fn to_json(&self) -> String {
+        self.to_json_with(RawForm::Base64)
+    }
+
+    /// Like [`Self::to_json`], but may write a raw value as the string `rawText`.
+    pub fn to_json_with(&self, raw_form: RawForm) -> String {
         use std::fmt::Write as _;
 
         let mut line = format!("{{\"key\":{}", quoted(&self.key));
@@ -203,9 +223,10 @@ impl Item {
                 }
             }
             Some(Content::Raw(bytes)) => {
-                line.push_str(",\"raw\":\"");
-                line.push_str(&BASE64.encode(bytes));
-                line.push('"');
+                let _ = match raw_form.text(bytes) {
+                    Some(text) => write!(line, ",\"rawText\":{}", quoted(text)),
+                    None => write!(line, ",\"raw\":\"{}\"", BASE64.encode(bytes)),
+                };
             }
             None => {}
         }
@@ -224,15 +245,18 @@ impl Item {
 
     /// Formats the key and value for display, separated by a tab.
     pub fn to_text(&self) -> String {
-        Notation::Native.item(self)
+        Notation::Native.item(self, RawForm::Base64)
     }
 
     /// Like [`Self::to_text`], with a key that is already formatted.
-    pub fn to_text_with(&self, key: &str) -> String {
+    pub fn to_text_with(&self, key: &str, raw_form: RawForm) -> String {
         match &self.content {
             None => key.to_owned(),
             Some(Content::Json(text)) => format!("{key}\t{}", visible(text, true)),
-            Some(Content::Raw(bytes)) => format!("{key}\traw:{}", BASE64.encode(bytes)),
+            Some(Content::Raw(bytes)) => match raw_form.text(bytes) {
+                Some(text) => format!("{key}\ttext:{}", visible(&text.replace('\\', r"\\"), false)),
+                None => format!("{key}\traw:{}", BASE64.encode(bytes)),
+            },
         }
     }
 }

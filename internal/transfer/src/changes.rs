@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use crate::error::Result;
 use crate::net::Client;
 use crate::notation::Notation;
-use crate::output::{Item, Output};
+use crate::output::{Item, Output, RawForm};
 use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
 /// Prints the changes as text or NDJSON, until the watch or the output fails.
@@ -13,12 +13,13 @@ pub fn print_changes(
     client: Client,
     request: WatchRequest,
     text: bool,
+    raw_form: RawForm,
     output: &mut Output,
 ) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         let mut watch = client.watch(request);
         loop {
-            for line in lines(watch.next().await?, text, output.notation) {
+            for line in lines(watch.next().await?, text, output.notation, raw_form) {
                 output.line(&line)?;
             }
             output.finish()?;
@@ -27,7 +28,7 @@ pub fn print_changes(
 }
 
 /// Formats a response as lines. In JSON output, the last line carries the resume token.
-fn lines(message: WatchResponse, text: bool, notation: Notation) -> Vec<String> {
+fn lines(message: WatchResponse, text: bool, notation: Notation, raw_form: RawForm) -> Vec<String> {
     let WatchResponse { reset, events, token } = message;
     let mut lines = Vec::new();
     if reset {
@@ -43,9 +44,9 @@ fn lines(message: WatchResponse, text: bool, notation: Notation) -> Vec<String> 
         };
         let Some(item) = event.item.map(Item::from) else { continue };
         lines.push(if text {
-            format!("{kind}\t{}", notation.item(&item))
+            format!("{kind}\t{}", notation.item(&item, raw_form))
         } else {
-            format!("{{\"kind\":\"{kind}\",{}", &item.to_json()[1..])
+            format!("{{\"kind\":\"{kind}\",{}", &item.to_json_with(raw_form)[1..])
         });
     }
 
@@ -80,13 +81,16 @@ mod tests {
             r#"{"kind":"put","key":"a","value":{},"version":7}"#,
             r#"{"kind":"expired","key":"a","version":7,"token":"x"}"#,
         ];
-        assert_eq!(lines(message.clone(), false, Notation::Native), expected);
-        assert_eq!(lines(message, true, Notation::Native), ["reset", "put\ta\t{}", "expired\ta"]);
+        assert_eq!(lines(message.clone(), false, Notation::Native, RawForm::Base64), expected);
+        assert_eq!(
+            lines(message, true, Notation::Native, RawForm::Base64),
+            ["reset", "put\ta\t{}", "expired\ta"]
+        );
         let quiet = WatchResponse { token: "y".to_owned(), ..WatchResponse::default() };
         assert_eq!(
-            lines(quiet.clone(), false, Notation::Native),
+            lines(quiet.clone(), false, Notation::Native, RawForm::Base64),
             [r#"{"kind":"token","token":"y"}"#]
         );
-        assert!(lines(quiet, true, Notation::Native).is_empty());
+        assert!(lines(quiet, true, Notation::Native, RawForm::Base64).is_empty());
     }
 }

@@ -6,12 +6,36 @@ use serde_json::json;
 use crate::error::Result;
 use crate::net::Client;
 use crate::notation::Notation;
-use crate::output::{Content, Item, Output};
+use crate::output::{Content, Item, Output, RawForm};
 use crate::proto::v1::{QueryResponse, ScanRequest};
+use crate::table::CsvExport;
 
-/// Prints items as text or NDJSON, one per line.
+/// Formats an item as one line.
+#[derive(Clone, Copy)]
+pub struct LineFormat {
+    pub is_json: bool,
+    pub raw_form: RawForm,
+}
+
+impl LineFormat {
+    fn line(self, item: &Item, notation: Notation) -> String {
+        if self.is_json {
+            item.to_json_with(self.raw_form)
+        } else {
+            notation.item(item, self.raw_form)
+        }
+    }
+}
+
+/// The format of an [`Export`].
+pub enum ExportFormat {
+    Lines(LineFormat),
+    Csv(CsvExport),
+}
+
+/// Prints items as text, NDJSON or CSV.
 pub struct Export {
-    is_text: bool,
+    format: ExportFormat,
     /// True once an item has been printed.
     pub has_items: bool,
     /// True once an item other than an empty object has been printed.
@@ -19,8 +43,8 @@ pub struct Export {
 }
 
 impl Export {
-    pub const fn new(is_text: bool) -> Self {
-        Self { is_text, has_items: false, has_content: false }
+    pub const fn new(format: ExportFormat) -> Self {
+        Self { format, has_items: false, has_content: false }
     }
 
     /// Prints all items of a scan.
@@ -57,7 +81,18 @@ impl Export {
     pub fn print(&mut self, item: &Item, output: &mut Output) -> Result<()> {
         self.has_items = true;
         self.has_content = self.has_content || !is_empty_object(item);
-        output.line(&if self.is_text { output.notation.item(item) } else { item.to_json() })
+        match &mut self.format {
+            ExportFormat::Lines(format) => output.line(&format.line(item, output.notation)),
+            ExportFormat::Csv(table) => table.push(item, output),
+        }
+    }
+
+    /// Prints any buffered items.
+    pub fn finish(self, output: &mut Output) -> Result<()> {
+        if let ExportFormat::Csv(table) = self.format {
+            table.finish(output)?;
+        }
+        output.finish()
     }
 }
 
@@ -70,14 +105,13 @@ pub fn page_lines(
     items: &mut dyn Iterator<Item = Item>,
     folders: Vec<String>,
     reverse: bool,
-    is_json: bool,
+    format: LineFormat,
     notation: Notation,
 ) -> Vec<String> {
     let has_folders = !folders.is_empty();
-    let items =
-        items.map(|item| (if is_json { item.to_json() } else { notation.item(&item) }, item.key));
+    let items = items.map(|item| (format.line(&item, notation), item.key));
     let folders = folders.into_iter().map(|key| {
-        let line = if is_json {
+        let line = if format.is_json {
             json!({ "prefix": key }).to_string()
         } else {
             notation.key(&key).into_owned()

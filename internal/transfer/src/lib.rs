@@ -13,6 +13,7 @@ pub mod changes;
 pub mod engine;
 pub mod etcd;
 pub mod export;
+pub mod table;
 
 use kvstore_internal_api as api;
 use kvstore_internal_backup as backup;

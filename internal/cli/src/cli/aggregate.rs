@@ -1,18 +1,20 @@
 //! `aggregate`: sums, minimums, maximums and averages of fields.
 
-use super::args::{Connection, ConsistencyArgs, OutputArgs};
+use kvstore_internal_transfer::table::print_table;
+
+use super::args::{Connection, ConsistencyArgs, TableFormat, TableOutputArgs};
 use super::document::{compact, is_widely_readable};
 use super::error::{Error, Result};
 use super::filter::{Pointers, field, field_list};
 use super::output::{Output, print_message, quoted, visible};
 use super::query::Plan;
-use super::range::SelectionArgs;
+use super::selection::SelectionArgs;
 use crate::proto::v1::{AggregateGroup, AggregateRequest, FieldTotals};
 
 const HELP: &str =
     "Sums are exact. A document is skipped for a field that is missing or not a number.
 With --as-time, a field's minimum and maximum are its earliest and its latest time.
-JSON output has one line for each group.
+JSON and CSV output have one line for each group.
   kvstore aggregate orders/ --fields total,tax --group-by status --where 'total>0'";
 
 /// `kvstore aggregate`.
@@ -32,7 +34,7 @@ pub(super) struct Aggregate {
     #[command(flatten)]
     reading: ConsistencyArgs,
     #[command(flatten)]
-    form: OutputArgs,
+    form: TableOutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
 }
@@ -57,10 +59,12 @@ impl Aggregate {
             self.which.warn_of_other_types(&client).await;
         }
 
-        if self.form.is_json() {
-            groups.iter().try_for_each(|group| output.line(&group_json(group)))?;
-        } else {
-            output.table(&self.table(&groups))?;
+        match self.form.form.unwrap_or(TableFormat::Text) {
+            TableFormat::Text => output.table(&self.table(&groups))?,
+            TableFormat::Json => {
+                groups.iter().try_for_each(|group| output.line(&group_json(group)))?;
+            }
+            TableFormat::Csv => self.print_csv(&groups, output)?,
         }
         if request.explain {
             output.finish()?;
@@ -91,6 +95,28 @@ impl Aggregate {
         request.group_by.clone_from(&self.group_by);
         request.consistency = self.reading.consistency();
         Ok(request)
+    }
+
+    /// Prints a row for each group, with columns such as `sum.total`.
+    fn print_csv(&self, groups: &[AggregateGroup], output: &mut Output) -> Result<()> {
+        let group_column = self.group_by.as_ref().map(|_| "/group".to_owned());
+        let mut columns: Vec<_> = group_column.into_iter().chain(["/count".to_owned()]).collect();
+        for pointer in self.fields.concat() {
+            columns.extend(
+                ["sum", "min", "max", "average", "skipped"].map(|name| format!("/{name}{pointer}")),
+            );
+        }
+
+        let row = |group: &AggregateGroup| {
+            let mut row = Vec::from_iter(self.group_by.as_ref().map(|_| group.value.clone()));
+            row.push(Some(group.count.to_string()));
+            for totals in &group.fields {
+                row.extend(results(totals).map(|(_, text)| text.map(str::to_owned)));
+                row.push(Some(totals.skipped.to_string()));
+            }
+            row
+        };
+        print_table(&columns, &groups.iter().map(row).collect::<Vec<_>>(), output)
     }
 
     /// Returns a heading, and a row for each field of each group.

@@ -12,10 +12,11 @@ use similar::TextDiff;
 use super::args::{Connection, OutputArgs};
 use super::document::indent;
 use super::error::{Error, Result};
-use super::notation::{Notation, as_text, etcd_key};
+use super::notation::{Notation, etcd_key};
 use super::output::{Output, print_message, size};
 use crate::net::Client;
 use crate::proto::admin::{GetKeyHistoryRequest, KeyChange};
+use crate::types::as_text;
 
 const HELP: &str =
     "The history reaches back to the last compaction. JSON is indented before it is compared.

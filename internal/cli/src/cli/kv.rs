@@ -26,7 +26,7 @@ const VALUE_BYTES_MAX: u64 = 64 << 20;
 const PUT_HELP: &str = r#"Examples:
   kvstore put user/1 '{"name": "John"}'
   kvstore put greeting '"hello"'          (a JSON string needs its own quotes)
-  kvstore put photo @photo.jpg --raw
+  kvstore put settings @app.yml --raw     (any text or bytes)
   jq -c .config app.json | kvstore put config - --ttl 1h
   kvstore put lock '"me"' --if-version 0  (only if it is absent)"#;
 
@@ -42,7 +42,8 @@ pub(super) struct Put {
     /// Expire the key after this time, in seconds or as 90s, 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
-    /// Keep the key's current TTL or lease
+    /// Keep the key's current TTL or lease; a missing key is created without one, unless you add
+    /// --if-exists
     #[arg(long, conflicts_with_all = ["ttl", "lease"])]
     keep_ttl: bool,
     /// Attach the key to this lease, so that it is deleted when the lease ends
@@ -51,6 +52,9 @@ pub(super) struct Put {
     /// Store only if the key has this version; 0 means that it must not exist
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
+    /// Store only if the key exists
+    #[arg(long, conflicts_with = "if_version")]
+    if_exists: bool,
     /// Idempotency key: a retry with the same id within 10 minutes is not applied again
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
@@ -91,6 +95,7 @@ impl Put {
             keep_ttl: self.keep_ttl,
             lease: self.lease,
             if_version: self.if_version,
+            if_exists: self.if_exists,
             request_id: self.request_id,
             comment: self.history.comment,
         };

@@ -42,6 +42,7 @@ mod quota;
 mod range;
 mod recover;
 mod reference;
+mod selection;
 mod serve;
 mod shard_count;
 mod shell;

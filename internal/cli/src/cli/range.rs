@@ -1,163 +1,21 @@
 //! `range`, `scan`, `ls` and `count`: read a range of keys.
 
-use kvstore_internal_transfer::export::{Export, page_lines};
-use kvstore_json::Field;
+use kvstore_internal_transfer::export::{Export, ExportFormat, LineFormat, page_lines};
+use kvstore_internal_transfer::table::CsvExport;
 use serde_json::{Value, json};
 
-use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
-use super::error::{Error, Result};
-use super::filter::{
-    DocumentTest, Expressions, Pointers, ProjectionArgs, check_ordering, document_test, field_list,
-    ordering, warn_of_other_types,
+use super::args::{
+    Connection, ConsistencyArgs, OutputArgs, RawTextArgs, TableFormat, TableOutputArgs,
 };
+use super::error::Result;
+use super::filter::ProjectionArgs;
 use super::key_history::{PAST_PAGE_KEYS_MAX, page_at, point_in_time};
 use super::output::{Item, Output, print_message};
 use super::query::Pages;
+use super::selection::SelectionArgs;
 use crate::backup::points::format_time;
 use crate::net::Client;
-use crate::proto::v1::{
-    CountRequest, FieldTest, MembershipTest, QueryRequest, RangeRequest, RangeResponse, ScanRequest,
-};
-
-/// Options that select keys.
-#[derive(clap::Args)]
-pub(super) struct SelectionArgs {
-    /// Select only keys with this prefix
-    #[arg(value_name = "PREFIX", conflicts_with = "prefix")]
-    start_of_keys: Option<String>,
-    /// The same as PREFIX
-    #[arg(long, value_name = "TEXT")]
-    prefix: Option<String>,
-    /// Start of the range (inclusive); defaults to the first key
-    #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
-    start: String,
-    /// End of the range (exclusive); unbounded by default
-    #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
-    end: String,
-    /// Select documents that pass this test, such as 'age>=18', 'exists(email)', 'tags contains new',
-    /// 'tags contains-any gift,rush' or 'size in [1,2]'; may be repeated, and all tests must hold
-    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help text")]
-    #[arg(long = "where", value_name = "TEST", value_parser = document_test)]
-    tests: Vec<DocumentTest>,
-    /// Order by up to four fields instead of the key, such as -total,name, where - means descending;
-    /// needs an index (see `kvstore index`)
-    #[arg(long, value_name = "FIELD,...", value_parser = ordering, allow_hyphen_values = true)]
-    order_by: Vec<Expressions>,
-    /// Ignore the case of these fields' strings in --where and --order-by
-    #[arg(long, value_name = "FIELD,...", value_parser = field_list)]
-    ignore_case: Vec<Pointers>,
-    /// Compare these fields' RFC 3339 strings as times, whatever their offset and precision
-    #[arg(long, value_name = "FIELD,...", value_parser = field_list)]
-    as_time: Vec<Pointers>,
-    /// Use this index instead of the cheapest plan, and fail if it cannot serve the query
-    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    index: Option<String>,
-    /// Also print on standard error which index was used, and how much data was examined
-    #[arg(long)]
-    explain: bool,
-}
-
-impl SelectionArgs {
-    /// Returns a request for the selected keys, with defaults for all other options.
-    fn query(&self) -> RangeRequest {
-        RangeRequest {
-            start_key: self.start.clone(),
-            end_key: self.end.clone(),
-            prefix: self.prefix.clone().or_else(|| self.start_of_keys.clone()),
-            filter: self.split_tests().0,
-            ..RangeRequest::default()
-        }
-    }
-
-    fn split_tests(&self) -> (Vec<FieldTest>, Vec<MembershipTest>) {
-        let mut fields = Vec::new();
-        let mut memberships = Vec::new();
-        for test in self.tests.iter().cloned() {
-            match test {
-                DocumentTest::Field(test) => fields.push(test),
-                DocumentTest::Membership(test) => memberships.push(test),
-            }
-        }
-        (fields, memberships)
-    }
-
-    fn tests_membership(&self) -> bool {
-        self.tests.iter().any(|test| matches!(test, DocumentTest::Membership(_)))
-    }
-
-    /// True if an option exists only in the Query call.
-    fn needs_query(&self) -> bool {
-        !self.order_by.is_empty()
-            || !self.ignore_case.is_empty()
-            || !self.as_time.is_empty()
-            || self.index.is_some()
-            || self.explain
-            || self.tests_membership()
-    }
-
-    /// Fails if the options cannot be used with a delimiter, which the Query call does not have.
-    fn check_for_delimiter(&self) -> Result<()> {
-        if self.needs_query() {
-            let message = "--delimiter cannot be combined with --order-by, --ignore-case, --as-time, --index, --explain, or the tests `contains`, `contains-any` and `in`";
-            return Err(Error::Usage(message.to_owned()));
-        }
-        Ok(())
-    }
-
-    /// Converts `range` to a Query if an option needs that call.
-    fn extend(&self, range: &RangeRequest) -> Option<QueryRequest> {
-        self.needs_query().then(|| self.to_query(range))
-    }
-
-    /// Returns a Query for the selected documents, with defaults for all other options.
-    pub(super) fn query_request(&self) -> QueryRequest {
-        self.to_query(&self.query())
-    }
-
-    fn to_query(&self, range: &RangeRequest) -> QueryRequest {
-        assert!(range.delimiter.is_empty(), "`check_for_delimiter` rejects the combination");
-
-        let range = range.clone();
-        let mut request = QueryRequest::default();
-        request.start_key = range.start_key;
-        request.end_key = range.end_key;
-        request.prefix = range.prefix.unwrap_or_default();
-        request.filter = range.filter;
-        request.membership = self.split_tests().1;
-        request.ignore_case = self.ignore_case.concat();
-        request.as_time = self.as_time.concat();
-        request.index = self.index.clone().unwrap_or_default();
-        request.reverse = range.reverse;
-        request.limit = range.limit;
-        request.page_token = range.page_token;
-        request.consistency = range.consistency;
-        request.keys_only = range.keys_only;
-        request.fields = range.fields;
-        request.explain = self.explain;
-
-        match self.order_by.concat().as_slice() {
-            // Release 0.4.0 has `order_by`, but not `sort`.
-            [field] => {
-                request.order_by = Some(field.pointer().to_string());
-                request.reverse ^= field.is_descending();
-            }
-            fields => request.sort = fields.iter().map(Field::to_string).collect(),
-        }
-        request
-    }
-
-    async fn check_ordering(&self, client: &Client) {
-        check_ordering(client, self.query(), &self.order_by.concat()).await;
-    }
-
-    /// After an empty result, warns if operands of another type would match. The probe cannot test
-    /// membership or times, so it is skipped if there are such tests.
-    pub(super) async fn warn_of_other_types(&self, client: &Client) {
-        if !self.tests_membership() && self.as_time.is_empty() {
-            warn_of_other_types(client, self.query()).await;
-        }
-    }
-}
+use crate::proto::v1::{CountRequest, QueryRequest, RangeRequest, RangeResponse, ScanRequest};
 
 /// Options for the order and the content of a listing.
 #[derive(clap::Args)]
@@ -170,12 +28,32 @@ struct ListingArgs {
     keys_only: bool,
     #[command(flatten)]
     projection: ProjectionArgs,
+    #[command(flatten)]
+    raw: RawTextArgs,
     /// List the keys as they were at this time, such as 2026-12-28T09:41:00Z or '5m ago'; one history
     /// policy must cover them
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     #[arg(conflicts_with_all = ["tests", "order_by", "ignore_case", "as_time", "index", "explain"])]
     #[arg(conflicts_with_all = ["reverse", "fields", "consistency"])]
     at: Option<u64>,
+}
+
+impl ListingArgs {
+    fn line_format(&self, format: TableFormat) -> LineFormat {
+        let is_json = format == TableFormat::Json;
+        LineFormat { is_json, raw_form: self.raw.form(!is_json) }
+    }
+
+    fn export(&self, format: TableFormat) -> Result<Export> {
+        let pointers = self.projection.pointers();
+        Ok(Export::new(match format {
+            TableFormat::Text | TableFormat::Json => ExportFormat::Lines(self.line_format(format)),
+            TableFormat::Csv if pointers.is_empty() && !self.keys_only => {
+                ExportFormat::Csv(CsvExport::of_documents()?)
+            }
+            TableFormat::Csv => ExportFormat::Csv(CsvExport::of_fields(pointers)),
+        }))
+    }
 }
 
 const RANGE_HELP: &str = "A page has at most 1,000 keys (or --limit) and at most 4 MiB. If more keys follow, the token for
@@ -203,15 +81,16 @@ pub(super) struct Range {
     #[command(flatten)]
     reading: ConsistencyArgs,
     #[command(flatten)]
-    form: OutputArgs,
+    form: TableOutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
 }
 
 impl Range {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let format = self.form.form.unwrap_or(TableFormat::Text);
         if self.delimiter.is_some() {
-            self.which.check_for_delimiter()?;
+            self.which.check_for_delimiter(format)?;
         }
 
         let is_first_page = self.page_token.is_empty();
@@ -230,7 +109,7 @@ impl Range {
             let (items, next_page_token) = page_at(&client, &request, time_ms).await?;
             let page =
                 Page { items, prefixes: Vec::new(), next_page_token, time_ms: Some(time_ms) };
-            return page.print(&request, self.form.is_json(), output);
+            return page.print(&request, &self.listing, format, output);
         }
 
         self.which.check_ordering(&client).await;
@@ -260,7 +139,7 @@ impl Range {
         let RangeResponse { items, prefixes, next_page_token, .. } = page;
         let items = items.into_iter().map(Item::from).collect();
         let page = Page { items, prefixes, next_page_token, time_ms: None };
-        page.print(&request, self.form.is_json(), output)?;
+        page.print(&request, &self.listing, format, output)?;
         query.map_or(Ok(()), |pages| pages.explain(output))
     }
 }
@@ -275,11 +154,19 @@ struct Page {
 }
 
 impl Page {
-    fn print(self, request: &RangeRequest, is_json: bool, output: &mut Output) -> Result<()> {
+    fn print(
+        self,
+        request: &RangeRequest,
+        listing: &ListingArgs,
+        format: TableFormat,
+        output: &mut Output,
+    ) -> Result<()> {
+        let lines = listing.line_format(format);
         let mut items = self.items.into_iter();
         let time = self.time_ms.map(format_time);
-        if is_json {
-            let items = items.map(|item| item.to_json()).collect::<Vec<_>>().join(",");
+        if format == TableFormat::Json {
+            let items =
+                items.map(|item| item.to_json_with(lines.raw_form)).collect::<Vec<_>>().join(",");
             let extra = match time {
                 Some(time) => format!(",\"time\":\"{time}\""),
                 None if request.delimiter.is_empty() => String::new(),
@@ -290,8 +177,16 @@ impl Page {
                 .line(&format!("{{\"items\":[{items}]{extra},\"nextPageToken\":{next}}}"));
         }
 
-        for line in page_lines(&mut items, self.prefixes, request.reverse, false, output.notation) {
-            output.line(&line)?;
+        if format == TableFormat::Csv {
+            let mut export = listing.export(format)?;
+            items.try_for_each(|item| export.print(&item, output))?;
+            export.finish(output)?;
+        } else {
+            for line in
+                page_lines(&mut items, self.prefixes, request.reverse, lines, output.notation)
+            {
+                output.line(&line)?;
+            }
         }
         output.finish()?;
         if !self.next_page_token.is_empty() {
@@ -309,7 +204,9 @@ Keys written during the scan may or may not be included. Use `--consistency snap
 point-in-time export.
 Keys that expire are exported with their remaining TTL, which restarts when they are imported.
 Leases are not exported, so leased keys need `batch --lease-ttl` or `batch --skip-invalid`.
-With `--output text` each line is a key, a tab and its value.";
+With `--output text` each line is a key, a tab and its value.
+With `--output csv` each of the --fields is a column, or else each top-level member:
+  kvstore scan user/ --fields name,address.city --output csv > users.csv";
 
 /// `kvstore scan`.
 #[derive(clap::Args)]
@@ -325,7 +222,7 @@ pub(super) struct Scan {
     #[command(flatten)]
     reading: ConsistencyArgs,
     #[command(flatten)]
-    form: OutputArgs,
+    form: TableOutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
 }
@@ -360,10 +257,10 @@ impl Scan {
             fields: range.fields,
             consistency: range.consistency,
         };
-        let mut export = self.export();
+        let mut export = self.export()?;
         export.scan(&client, request, output).await?;
         self.warn_if_empty(&export, &client).await;
-        Ok(())
+        export.finish(output)
     }
 
     async fn run_at(
@@ -373,7 +270,7 @@ impl Scan {
         time_ms: u64,
         output: &mut Output,
     ) -> Result<()> {
-        let mut export = self.export();
+        let mut export = self.export()?;
         let mut left = self.limit.unwrap_or(u64::MAX);
         loop {
             range.limit = Some(u32::try_from(left).unwrap_or(u32::MAX).min(PAST_PAGE_KEYS_MAX));
@@ -382,7 +279,7 @@ impl Scan {
 
             left = left.saturating_sub(items.len() as u64);
             if left == 0 || next_page_token.is_empty() {
-                return Ok(());
+                return export.finish(output);
             }
             range.page_token = next_page_token;
         }
@@ -395,17 +292,18 @@ impl Scan {
         output: &mut Output,
     ) -> Result<()> {
         let mut pages = Pages::new(client, query, self.limit);
-        let mut export = self.export();
+        let mut export = self.export()?;
         while let Some(page) = pages.next().await? {
             export.page(page, output)?;
         }
 
         self.warn_if_empty(&export, client).await;
+        export.finish(output)?;
         pages.explain(output)
     }
 
-    fn export(&self) -> Export {
-        Export::new(self.form.form == Some(OutputFormat::Text))
+    fn export(&self) -> Result<Export> {
+        self.listing.export(self.form.form.unwrap_or(TableFormat::Json))
     }
 
     /// Explains an empty result. Also warns if every projection was empty, because importing them
@@ -434,7 +332,7 @@ impl Ls {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let mut scan = self.scan;
         scan.listing.keys_only = true;
-        scan.form.form.get_or_insert(OutputFormat::Text);
+        let format = *scan.form.form.get_or_insert(TableFormat::Text);
         let Some(delimiter) = self.delimiter else { return scan.run(output).await };
 
         // The Scan call has no delimiter, so read all pages of a range.
@@ -448,15 +346,15 @@ impl Ls {
             limit: (scan.limit == Some(0)).then_some(0),
             ..scan.which.query()
         };
-        scan.which.check_for_delimiter()?;
+        scan.which.check_for_delimiter(format)?;
 
         let mut printed = 0;
         loop {
             let page = client.range(request.clone()).await?;
             let mut items = page.items.into_iter().map(Item::from);
-            let is_json = scan.form.is_json();
+            let lines = scan.listing.line_format(format);
             for line in
-                page_lines(&mut items, page.prefixes, request.reverse, is_json, output.notation)
+                page_lines(&mut items, page.prefixes, request.reverse, lines, output.notation)
             {
                 output.line(&line)?;
                 printed += 1;
@@ -524,47 +422,5 @@ impl Count {
             self.which.warn_of_other_types(client).await;
         }
         self.form.done(output, &count.to_string(), &json!({ "count": count }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Args as _, FromArgMatches as _};
-
-    use super::*;
-
-    fn query(argument: &str) -> Option<QueryRequest> {
-        let command = SelectionArgs::augment_args(clap::Command::new("scan"));
-        let matches = command.try_get_matches_from(["scan", argument]).expect("valid syntax");
-        let selection = SelectionArgs::from_arg_matches(&matches).expect("valid arguments");
-        selection.extend(&selection.query())
-    }
-
-    /// Clusters of release 0.4.0 have no `sort`.
-    #[test]
-    fn only_several_fields_use_sort() {
-        let one = query("--order-by=-a").expect("a query");
-        assert_eq!((one.order_by.as_deref(), one.reverse, one.sort.len()), (Some("/a"), true, 0));
-
-        let two = query("--order-by=a,-b").expect("a query");
-        assert_eq!((two.order_by, two.reverse), (None, false));
-        assert_eq!(two.sort, ["/a", "-/b"]);
-    }
-
-    /// Clusters of release 0.3.0 have no Query call.
-    #[test]
-    fn only_the_options_of_query_select_that_call() {
-        for (argument, uses_query) in [
-            ("user/", false),
-            ("--where=age>=18", false),
-            ("--where=tags contains new", true),
-            ("--order-by=age", true),
-            ("--explain", true),
-            ("--ignore-case=name", true),
-            ("--as-time=placed", true),
-            ("--index=by-age", true),
-        ] {
-            assert_eq!(query(argument).is_some(), uses_query, "{argument}");
-        }
     }
 }

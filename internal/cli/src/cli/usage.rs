@@ -49,7 +49,9 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
 
     match path.as_slice() {
         ["delete"] | ["etcd", "delete"] => delete(&line)?,
-        ["ls"] | ["etcd", "ls"] => line.reject(&["fields"], "ls prints only keys; use scan")?,
+        ["ls"] | ["etcd", "ls"] => {
+            line.reject(&["fields", "raw-text"], "ls prints only keys; use scan")?;
+        }
         ["txn"] => txn(&line)?,
         ["batch"] if line.has("dry-run") => {
             line.reject(

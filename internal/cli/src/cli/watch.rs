@@ -2,7 +2,7 @@
 
 use kvstore_internal_transfer::changes::print_changes;
 
-use super::args::{Connection, OutputArgs, OutputFormat};
+use super::args::{Connection, OutputArgs, OutputFormat, RawTextArgs};
 use super::error::Result;
 use super::filter::{FilterArgs, ProjectionArgs};
 use super::notation::Notation;
@@ -50,6 +50,8 @@ pub(super) struct Watch {
     #[command(flatten)]
     projection: ProjectionArgs,
     #[command(flatten)]
+    raw: RawTextArgs,
+    #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
@@ -76,7 +78,7 @@ impl Watch {
             ..WatchRequest::default()
         };
 
-        print_changes(self.connection.client(), request, text, output).await
+        print_changes(self.connection.client(), request, text, self.raw.form(text), output).await
     }
 }
 

@@ -10,6 +10,7 @@
 //! | `key`, `value`, a string `version` | `value`, as [`Decoder`] decodes it |
 //! | `key`, `value` and `text` | the JSON text in `text` if both are the same document; otherwise `value`, which the user has edited |
 //! | `key` and `text`, `key` and `raw` | the JSON text in `text`; the base64-decoded bytes of `raw` |
+//! | `key` and `rawText` | the UTF-8 bytes of `rawText`, as a raw value |
 //! | only an array `items` and page tokens | each of its objects (a range page or a batch-get response) |
 //! | no `key`, only strings, and nothing else in the input | each key with its JSON text (the body of `POST /api/v1/kv/batch`) |
 
@@ -117,6 +118,8 @@ struct Line<'a> {
     text: Option<String>,
     #[serde(default)]
     raw: Option<String>,
+    #[serde(default, rename = "rawText")]
+    raw_text: Option<String>,
     #[serde(default)]
     ttl: Option<Number>,
     #[serde(default, borrow)]
@@ -253,8 +256,21 @@ fn item(object: &RawValue, lease_ttl: Option<u32>) -> Result<NativeEntry, String
     line.entry(lease_ttl).map_err(|wrong| format!("the item {key:?}: {wrong}"))
 }
 
+/// Parses one entry in the CLI's format.
+pub(super) fn parse_line(object: &str, lease_ttl: Option<u32>) -> Result<Entry, String> {
+    let line: Line<'_> =
+        serde_json::from_str(object).map_err(|error| InvalidEntry::from(error).message)?;
+    Ok(line.entry(lease_ttl)?.entry)
+}
+
 impl Line<'_> {
-    fn entry(self, lease_ttl: Option<u32>) -> Result<NativeEntry, String> {
+    fn entry(mut self, lease_ttl: Option<u32>) -> Result<NativeEntry, String> {
+        if let Some(text) = &self.raw_text
+            && self.raw.replace(BASE64.encode(text)).is_some()
+        {
+            return Err("\"rawText\" cannot be combined with \"raw\"".to_owned());
+        }
+
         let mut ttl = self.ttl.as_ref().map(seconds).transpose()?;
         if self.lease.is_some() {
             ttl = Some(lease_ttl.or(ttl).ok_or_else(|| format!("the key {:?} has a lease, which cannot be imported; give such keys a TTL with --lease-ttl, or leave them out with --skip-invalid", self.key))?);

@@ -13,10 +13,10 @@ pub(super) use crate::output::quoted;
 
 /// The names and JSON texts of an object's fields, in input order.
 #[derive(Default)]
-pub(super) struct Fields<'a>(pub(super) Vec<(String, &'a str)>);
+pub(crate) struct Fields<'a>(pub(crate) Vec<(String, &'a str)>);
 
 impl<'a> Fields<'a> {
-    pub(super) fn parse(object: &'a str) -> Result<Self, String> {
+    pub(crate) fn parse(object: &'a str) -> Result<Self, String> {
         if !object.starts_with('{') {
             return Err(format!("expected an object, found {}", hints::excerpt(object)));
         }

@@ -4,8 +4,13 @@
 use serde::de::IgnoredAny;
 
 use super::fields::Fields;
+use super::foreign::firestore::COLLECTIONS;
+use super::options::MAP_DEPTH_MAX;
+use crate::output::count;
 
 const EXPECTED: &str = r#"expected an object such as {"key": "k", "value": 1}"#;
+
+pub(super) const FIRESTORE: &str = "if the file comes from Firestore, use --from firestore, which stores each document under its own key";
 
 /// Maximum number of field or column names in a message.
 const NAMES_MAX: usize = 12;
@@ -17,7 +22,9 @@ const EXCERPT_CHARACTERS: usize = 120;
 /// be a CSV header.
 pub(super) fn no_object(line: &str, is_first: bool) -> String {
     if let Some((_, value)) = line.split_once('\t')
-        && (value.starts_with("raw:") || serde_json::from_str::<IgnoredAny>(value).is_ok())
+        && (value.starts_with("raw:")
+            || value.starts_with("text:")
+            || serde_json::from_str::<IgnoredAny>(value).is_ok())
     {
         return format!(
             "{EXPECTED}; this is a text listing, use `kvstore scan` to export keys for `batch`"
@@ -25,6 +32,11 @@ pub(super) fn no_object(line: &str, is_first: bool) -> String {
     }
     if let Some(message) = comment(line) {
         return message;
+    }
+    if is_first && line.trim_start_matches('"').starts_with("key") && line.contains([',', ';']) {
+        return format!(
+            "{EXPECTED}; if kvstore exported this table, add --from kvstore-csv; for other CSV, name its key column with --key COLUMN"
+        );
     }
     if is_first && line.contains([',', ';', '\t', '|']) {
         return format!("{EXPECTED}; to import CSV, name its key column with --key COLUMN");
@@ -65,6 +77,24 @@ pub(super) fn options_for(object: &str) -> String {
     if let Some((format, _)) = signatures.iter().find(|(_, names)| has_all(names)) {
         return format!("if the file comes from {format}, add --from {format}");
     }
+    if let Some(mut hint) = nested_records(&fields) {
+        if fields.0.iter().any(|(_, text)| !text.starts_with(['{', '['])) {
+            hint.push_str("; if each object is one record, use --key FIELD instead");
+        }
+        return hint;
+    }
+
+    // As a map, a wrapper would store all of its records under one key.
+    let is_wrapper = |path: &String| {
+        let is_dominant = fields.get(path).is_some_and(|array| 2 * array.len() > object.len());
+        is_dominant || (fields.0.len() <= NAMES_MAX && !path.contains('.'))
+    };
+    if let Some(path) = record_path(&fields).filter(is_wrapper) {
+        return format!(
+            "if the records are in {path:?}, use --records {path:?} --key FIELD; if the object is one record, use only --key FIELD (it has {})",
+            fields.names()
+        );
+    }
     format!(
         "use --key FIELD to store whole records (this one has {}), or --from map if the field names are the keys",
         fields.names()
@@ -77,12 +107,62 @@ pub(super) fn wrapped_records(fields: &Fields<'_>) -> Option<String> {
         return Some("; if the file comes from DynamoDB, add --from dynamodb".to_owned());
     }
 
-    let path = record_array(fields).or_else(|| {
+    match record_path(fields) {
+        Some(path) => Some(format!("; if the records are in {path:?}, add --records {path:?}")),
+        None => nested_records(fields).map(|hint| format!("; {hint}")),
+    }
+}
+
+/// Suggests the options for an object that mostly consists of collections, which map ids to records.
+/// Plain `--from map` would store each collection as one document.
+fn nested_records(fields: &Fields<'_>) -> Option<String> {
+    if fields.get(COLLECTIONS).is_some() {
+        return Some(FIRESTORE.to_owned());
+    }
+
+    let mut level = fields.0.clone();
+    let mut depth = 1;
+    while depth < MAP_DEPTH_MAX && is_mostly_collections(&level) {
+        level = level.into_iter().flat_map(|(key, text)| children(key, text)).collect();
+        depth += 1;
+    }
+
+    let (example, _) = level.iter().max_by_key(|(_, text)| text.len()).filter(|_| depth > 1)?;
+    Some(format!(
+        "the records are nested; --from map --depth {depth} stores {} such as {:?}",
+        count(level.len() as u64, "key", "keys"),
+        excerpt(example)
+    ))
+}
+
+/// True if more than half of the bytes are in objects whose members are all objects.
+fn is_mostly_collections(level: &[(String, &str)]) -> bool {
+    let is_collection = |text: &&str| {
+        let members = Fields::parse(text).unwrap_or_default().0;
+        !members.is_empty() && members.iter().all(|(_, member)| member.starts_with('{'))
+    };
+
+    let texts = || level.iter().map(|(_, text)| *text);
+    2 * texts().filter(is_collection).map(str::len).sum::<usize>() > texts().map(str::len).sum()
+}
+
+/// Returns the entries into which one more level of `--depth` divides an entry.
+fn children(key: String, text: &str) -> Vec<(String, &str)> {
+    match Fields::parse(text) {
+        Ok(fields) => {
+            fields.0.into_iter().map(|(name, text)| (format!("{key}/{name}"), text)).collect()
+        }
+        Err(_) => vec![(key, text)],
+    }
+}
+
+/// Returns the dotted path of an array of objects in the first two levels.
+fn record_path(fields: &Fields<'_>) -> Option<String> {
+    record_array(fields).or_else(|| {
         fields.0.iter().find_map(|(name, text)| {
             Some(format!("{name}.{}", record_array(&Fields::parse(text).ok()?)?))
         })
-    })?;
-    Some(format!("; if the records are in {path:?}, add --records {path:?}"))
+    })
 }
 
 /// Returns the name of a field that holds an array of objects.

@@ -17,7 +17,7 @@ mod binary;
 mod csv;
 mod entry;
 mod event;
-mod fields;
+pub(crate) mod fields;
 mod foreign;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
@@ -75,6 +75,7 @@ reported with their line numbers, and nothing is stored.
 Without these options, the input has one object per key, one after another or in an array:
   {"key": "user/1", "value": {"name": "John"}}  any JSON, stored byte for byte
   {"key": "photo", "raw": "iVBORw0KGgo="}       arbitrary bytes, in base64
+  {"key": "motd", "rawText": "Hello"}           any text, stored as raw bytes
   {"key": "session", "value": 1, "ttl": 3600}   expires after this many seconds
 
 The output of `kvstore scan`, `engine dump`, and `range` or `get` with `--output json` can be imported

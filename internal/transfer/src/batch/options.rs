@@ -7,6 +7,9 @@ use super::template::KeyTemplate;
 use crate::args::ttl;
 use crate::error::{Error, Result};
 
+/// The largest `--depth`.
+pub(super) const MAP_DEPTH_MAX: u8 = 16;
+
 /// An input format other than kvstore's own entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -30,6 +33,10 @@ pub(super) enum Format {
     Mongoexport,
     /// Output of `aws dynamodb scan`, or a DynamoDB JSON export to S3; needs --key
     Dynamodb,
+    /// Output of `firestore-export`, which has the member __collections__
+    Firestore,
+    /// A table from `--output csv` or from the console
+    KvstoreCsv,
 }
 
 /// How a repeated key is handled.
@@ -75,6 +82,9 @@ pub(super) struct InputOptions {
     /// Read the JSON records from this array, such as data or hits.hits
     #[arg(long, value_name = "FIELD")]
     pub(super) records: Option<String>,
+    /// With --from map, join this many levels of member names with / to form each key [default: 1]
+    #[arg(long, value_name = "LEVELS", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAP_DEPTH_MAX)))]
+    pub(super) depth: Option<u8>,
     /// Text encoding, such as windows-1251 or shift_jis [default: UTF-8 or UTF-16; for CSV also
     /// Windows-1252]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
@@ -137,7 +147,7 @@ impl InputOptions {
     /// Rejects options that do not apply to the format. This check is not in `cli::usage`, because
     /// it must run after the format has been detected.
     pub(super) fn validate(&self) -> Result<()> {
-        use Format::{Consul, Csv, Dynamodb, Etcd, Json, Mongoexport};
+        use Format::{Consul, Csv, Dynamodb, Etcd, Json, KvstoreCsv, Map, Mongoexport};
         let is = |formats: &[Format]| self.from.is_some_and(|format| formats.contains(&format));
         if is(&[Json, Csv, Dynamodb]) && self.key.is_none() {
             let message = "JSON records, CSV and DynamoDB items need --key FIELD, or a template such as --key 'user/{id}'";
@@ -151,9 +161,10 @@ impl InputOptions {
                 "JSON records and CSV with --key, mongoexport and DynamoDB",
             ),
             (self.records.is_some() && !is(&[Json]), "records", "JSON records with --key"),
+            (self.depth.is_some() && !is(&[Map]), "depth", "--from map"),
             (self.numbers.is_some() && !is(&[Csv]), "numbers", "CSV with --key"),
             (
-                self.lease_ttl.is_some() && !is(&[Etcd, Consul]) && !self.is_native(),
+                self.lease_ttl.is_some() && !is(&[Etcd, Consul, KvstoreCsv]) && !self.is_native(),
                 "lease-ttl",
                 "kvstore's own exports, --from etcd and --from consul",
             ),
@@ -166,7 +177,11 @@ impl InputOptions {
             (self.csv.booleans && !is(&[Csv]), "booleans", "CSV with --key"),
             (self.csv.no_header && !is(&[Csv]), "no-header", "CSV with --key"),
             (!self.csv.columns.is_empty() && !is(&[Csv]), "columns", "CSV with --key"),
-            (self.csv.delimiter.is_some() && !is(&[Csv]), "delimiter", "CSV with --key"),
+            (
+                self.csv.delimiter.is_some() && !is(&[Csv, KvstoreCsv]),
+                "delimiter",
+                "CSV with --key or --from",
+            ),
         ];
         match unused.into_iter().find(|(is_unused, ..)| *is_unused) {
             Some((_, name, scope)) => Err(Error::Usage(format!(

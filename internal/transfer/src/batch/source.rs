@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, Read, Seek};
 use encoding_rs::{Encoding, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-use super::csv::Table;
+use super::csv::{ExportedTable, Table};
 use super::event::{BadLine, Event, Sink};
 use super::objects::Objects;
 use super::options::{Format, InputOptions};
@@ -23,12 +23,13 @@ pub(super) struct Source {
     /// The command's options. [`Self::inspect`] fills in the detected format and encoding.
     pub(super) options: InputOptions,
     table: Option<Table>,
+    exported_table: Option<ExportedTable>,
     is_encoding_assumed: bool,
 }
 
 impl Source {
     pub(super) fn new(options: InputOptions) -> Self {
-        Self { options, table: None, is_encoding_assumed: false }
+        Self { options, table: None, exported_table: None, is_encoding_assumed: false }
     }
 
     /// Detects what the options leave open, and rewinds `input`. Only native entries can be read
@@ -47,7 +48,7 @@ impl Source {
             self.options.from = Some(if is_json { Format::Json } else { Format::Csv });
         }
 
-        let is_csv = self.options.from == Some(Format::Csv);
+        let is_csv = matches!(self.options.from, Some(Format::Csv | Format::KvstoreCsv));
         if is_csv && self.options.encoding.is_none() && is_legacy(self.restart(input)?) {
             (self.options.encoding, self.is_encoding_assumed) = (Some(WINDOWS_1252), true);
         }
@@ -55,7 +56,10 @@ impl Source {
             check_text(self.restart(input)?, self.options.encoding)?;
         }
 
-        if is_csv && let Some(key) = &self.options.key {
+        if self.options.from == Some(Format::KvstoreCsv) {
+            self.exported_table =
+                Some(ExportedTable::detect(&head(self.restart(input)?)?, &self.options)?);
+        } else if is_csv && let Some(key) = &self.options.key {
             let mut table = Table::detect(&head(self.restart(input)?)?, key, &self.options)?;
             table.infer_types(self.restart(input)?)?;
             self.table = Some(table);
@@ -83,14 +87,19 @@ impl Source {
         if let Some(table) = &self.table {
             return table.read(text::Reader::new(input), sink);
         }
+        if let Some(table) = &self.exported_table {
+            return table.read(text::Reader::new(input), sink);
+        }
+
         let objects = &mut Objects::new(input);
         match options.from {
             None => entry::read_all(objects, options, sink),
-            Some(Format::Csv) => unreachable!("`inspect` detects the table"),
+            Some(Format::Csv | Format::KvstoreCsv) => unreachable!("`inspect` detects the table"),
             Some(Format::Json | Format::Mongoexport | Format::Dynamodb) => {
                 records::read(objects, options, sink)
             }
             Some(Format::Map) => foreign::read_map(objects, options, sink),
+            Some(Format::Firestore) => foreign::firestore::read(objects, options, sink),
             Some(Format::Etcd) => foreign::etcd::read(objects, options, sink),
             Some(Format::Consul) => foreign::consul::read(objects, options, sink),
             Some(Format::RedisDump) => foreign::redis::read(objects, options, sink),

@@ -17,6 +17,9 @@ use crate::batch::template::KeyTemplate;
 /// The delimiters that are tried, in order of preference.
 pub(super) const DELIMITERS: &[u8] = b",;\t|";
 
+pub(super) const NO_HEADER_HINT: &str =
+    "; if the file has no header, add --columns NAMES or --no-header";
+
 /// Number of rows that are searched for the header.
 const HEADER_ROWS_MAX: usize = 20;
 
@@ -51,7 +54,7 @@ impl Header {
             if let Some(hint) = hints::key_template(name) {
                 message.push_str(&hint);
             } else if !is_generated {
-                message.push_str("; if the file has no header, add --columns NAMES or --no-header");
+                message.push_str(NO_HEADER_HINT);
             }
             return Err(BadLine { line: header.row.line.max(1), message });
         }

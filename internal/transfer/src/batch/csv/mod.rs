@@ -1,6 +1,7 @@
 //! Reads CSV as spreadsheets save it, and turns each row into a JSON object.
 
 mod column;
+mod exported;
 mod header;
 mod rows;
 mod totals;
@@ -11,6 +12,7 @@ use std::io::BufRead;
 use ::csv::StringRecord;
 
 use self::column::Column;
+pub(super) use self::exported::ExportedTable;
 use self::header::{DELIMITERS, Header, index_of};
 use self::rows::{Dialect, Row, Rows};
 use super::entry::{Content, Entry};
@@ -74,9 +76,7 @@ impl Table {
     pub(super) fn read(&self, text: impl BufRead, sink: &mut Sink<'_>) -> Result<(), BadLine> {
         let header_line = self.header.line;
         if self.has_title {
-            sink(Event::Warning(format!(
-                "the header is in line {header_line}; the lines above it are ignored"
-            )))?;
+            sink(Event::Warning(title_warning(header_line)))?;
         }
         for warning in self.columns.iter().filter_map(Column::warning) {
             sink(Event::Warning(warning))?;
@@ -162,6 +162,10 @@ impl Table {
             Ok(cell.to_owned())
         })
     }
+}
+
+fn title_warning(header_line: u64) -> String {
+    format!("the header is in line {header_line}; the lines above it are ignored")
 }
 
 /// True for a line that must not be padded to a row: a comment, a Markdown fence, a footer such as

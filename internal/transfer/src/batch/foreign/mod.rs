@@ -3,6 +3,7 @@
 pub(super) mod consul;
 pub(super) mod dynamodb;
 pub(super) mod etcd;
+pub(super) mod firestore;
 pub(super) mod mongo;
 pub(super) mod redis;
 pub(super) mod wrangler;
@@ -13,8 +14,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::entry::{Content, Entry};
-use super::event::{BadLine, Event, Sink};
+use super::event::{BadLine, Event, Position, Sink};
 use super::fields::Fields;
+use super::hints;
 use super::objects::{Object, Objects};
 use super::options::InputOptions;
 
@@ -37,12 +39,12 @@ impl ExportedKey {
     }
 
     /// In a `--key` template, `{key}` is the decoded key, and other names are fields of `record`.
-    fn into_entry(self, record: &Object, options: &InputOptions) -> Result<Entry, String> {
+    fn into_entry(self, record: &str, options: &InputOptions) -> Result<Entry, String> {
         let key = match &options.key {
             None => self.key,
             Some(template) => template.render(|name| match name {
                 "key" => Ok(self.key.clone()),
-                _ => Fields::parse(record.text.get())?.key_part(name),
+                _ => Fields::parse(record)?.key_part(name),
             })?,
         };
         let ttl = self.seconds_left.map(|seconds| {
@@ -61,6 +63,17 @@ fn emit(
     options: &InputOptions,
     sink: &mut Sink<'_>,
 ) -> Result<(), BadLine> {
+    emit_at(record.position(), record.text.get(), decoded, options, sink)
+}
+
+/// Like [`emit`], for a record that was streamed.
+fn emit_at(
+    position: Position,
+    record: &str,
+    decoded: Result<ExportedKey, String>,
+    options: &InputOptions,
+    sink: &mut Sink<'_>,
+) -> Result<(), BadLine> {
     match &decoded {
         Ok(ExportedKey { seconds_left: Some(..=0), .. }) => return sink(Event::Expired),
         Ok(key) => {
@@ -70,7 +83,7 @@ fn emit(
         }
         Err(_) => {}
     }
-    sink(Event::record(record.position(), decoded.and_then(|key| key.into_entry(record, options))))
+    sink(Event::record(position, decoded.and_then(|key| key.into_entry(record, options))))
 }
 
 /// Reads objects that map keys to documents.
@@ -80,13 +93,31 @@ pub(super) fn read_map(
     sink: &mut Sink<'_>,
 ) -> Result<(), BadLine> {
     while objects.peek_token()?.is_some() {
-        objects.members(|objects, key| {
-            let value = objects.value()?;
-            let content = Content::Json(value.text.get().to_owned());
-            emit(&value, Ok(ExportedKey::new(key, content)), options, sink)
-        })?;
+        read_level(objects, "", options.depth.unwrap_or(1), options, sink)?;
     }
     Ok(())
+}
+
+/// Reads an object whose keys start with `prefix`, and have up to `depth` further segments.
+fn read_level<R: Read>(
+    objects: &mut Objects<R>,
+    prefix: &str,
+    depth: u8,
+    options: &InputOptions,
+    sink: &mut Sink<'_>,
+) -> Result<(), BadLine> {
+    objects.members(|objects, name| {
+        if name == firestore::COLLECTIONS {
+            sink(Event::Warning(hints::FIRESTORE.to_owned()))?;
+        }
+        if depth > 1 && objects.peek_token()? == Some(b'{') {
+            return read_level(objects, &format!("{prefix}{name}/"), depth - 1, options, sink);
+        }
+
+        let value = objects.value()?;
+        let content = Content::Json(value.text.get().to_owned());
+        emit(&value, Ok(ExportedKey::new(format!("{prefix}{name}"), content)), options, sink)
+    })
 }
 
 /// Returns an untyped value as a document if it is JSON, and otherwise as raw bytes. In both cases,
