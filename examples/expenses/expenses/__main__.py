@@ -3,12 +3,15 @@
 import argparse
 import re
 import sys
+from contextlib import closing
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 
 from kvstore import Client, KvError
 
+from expenses.flags import Flags
 from expenses.ledger import Ledger
+from expenses.models import Status
 
 COMMANDS = {
     "init": [],
@@ -34,7 +37,7 @@ def format_cents(cents: int) -> str:
     return f"{Decimal(cents) / 100:.2f}"
 
 
-def run(ledger: Ledger, given: argparse.Namespace) -> None:
+def run(ledger: Ledger, flags: Flags, given: argparse.Namespace) -> None:
     now = datetime.now(timezone.utc)
     match given.command:
         case "init":
@@ -47,8 +50,10 @@ def run(ledger: Ledger, given: argparse.Namespace) -> None:
             ledger.spend(ledger.find(given.email), given.purpose, parse_cents(given.amount), now)
         case "report":
             member = ledger.find(given.email)
+            hides_paid = flags.is_on("hide-paid", member.id)
             for expense in ledger.between(member, now - REPORT_PERIOD, now):
-                print(expense.at.date(), format_cents(expense.cents), expense.status.value, expense.purpose)
+                if not (hides_paid and expense.status is Status.PAID):
+                    print(expense.at.date(), format_cents(expense.cents), expense.status.value, expense.purpose)
             print(f"{member.name} is owed {format_cents(member.owed_cents)}")
         case "pay":
             print("paid", format_cents(ledger.pay(ledger.find(given.email))))
@@ -66,8 +71,8 @@ def main() -> None:
     given = parser.parse_args()
 
     try:
-        with Client() as kv:
-            run(Ledger(kv), given)
+        with Client() as kv, closing(Flags(kv)) as flags:
+            run(Ledger(kv), flags, given)
     except (ValueError, KvError) as error:
         sys.exit(f"expenses: {error}")
 

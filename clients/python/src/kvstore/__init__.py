@@ -35,6 +35,7 @@ from kvstore._operations import Consistency, Entry, ShardStats, Stats
 from kvstore._queries import IndexInfo, QueryPage, QueryPlan
 from kvstore._rollback import RollbackPlan, RollbackStep
 from kvstore._session import Session
+from kvstore._strict import strict
 from kvstore._transact import AsyncTransaction, Transaction
 from kvstore._txn import (
     OperationResult,
@@ -169,6 +170,7 @@ __all__ = [
     "put",
     "put_raw",
     "put_text",
+    "strict",
     "touch",
     "unchanged",
 ]

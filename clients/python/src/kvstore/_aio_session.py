@@ -13,7 +13,7 @@ from kvstore._aio_session_operations import AsyncSessionOperations
 from kvstore._endpoints import Headers
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
 from kvstore._loops import check_loop
-from kvstore._operations import HISTORY_VERSION, Operation
+from kvstore._operations import Operation
 from kvstore._renewal import Handover
 from kvstore._session import broken, lost, refusal, request, result, unchecked
 from kvstore._streams import Slot
@@ -53,8 +53,8 @@ class AsyncSession(AsyncSessionOperations):
         self._check_version = check_version
         #: A FIFO lock that keeps later operations behind an operation that waits for the version check.
         self._order = asyncio.Lock()
-        #: The last failed check, by `Operation.needs_v6`, because a cluster may pass only the check for version 3.
-        self._check_errors: dict[bool, KvError] = {}
+        #: The last failed check, by the required version, because a cluster may pass only a lower one.
+        self._check_errors: dict[int, KvError] = {}
         self._window = asyncio.Semaphore(window)
         #: Admits operations to the window in FIFO order, which the semaphore of early Python 3.10 releases does not.
         self._window_order = asyncio.Lock()
@@ -122,20 +122,21 @@ class AsyncSession(AsyncSessionOperations):
 
     async def _admit(self, operation: Operation[Any]) -> None:
         """Runs the cluster version check if the operation needs it, without reordering operations."""
-        earlier_error = self._check_errors.get(operation.needs_v6)
+        required = operation.required_version
+        earlier_error = self._check_errors.get(required)
         async with self._order:
-            if not (operation.needs_v3 or operation.needs_v6):
+            if not required:
                 return
 
             # Queued operations share a failed check, because repeating it would take seconds for each of them.
-            last_error = self._check_errors.get(operation.needs_v6)
+            last_error = self._check_errors.get(required)
             if last_error is not None and last_error is not earlier_error:
                 raise last_error.with_traceback(None)
 
             try:
-                await (self._check_version(required=HISTORY_VERSION) if operation.needs_v6 else self._check_version())
+                await self._check_version(required=required)
             except KvError as error:
-                self._check_errors[operation.needs_v6] = error
+                self._check_errors[required] = error
                 raise
 
     def _begin_handover(self) -> None:

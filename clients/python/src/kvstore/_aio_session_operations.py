@@ -32,6 +32,7 @@ class AsyncSessionOperations(ABC):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
@@ -40,7 +41,7 @@ class AsyncSessionOperations(ABC):
         operation = operations.put(
             key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return await self._run(operation.with_comment(comment))
+        return await self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
     async def put_text(
         self,
@@ -52,6 +53,7 @@ class AsyncSessionOperations(ABC):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
@@ -60,7 +62,7 @@ class AsyncSessionOperations(ABC):
         operation = operations.put_text(
             key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return await self._run(operation.with_comment(comment))
+        return await self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
     async def put_raw(
         self,
@@ -72,6 +74,7 @@ class AsyncSessionOperations(ABC):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
@@ -80,7 +83,7 @@ class AsyncSessionOperations(ABC):
         operation = operations.put_raw(
             key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return await self._run(operation.with_comment(comment))
+        return await self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
     async def get(
         self, key: str, *, pointer: str | None = None, consistency: Consistency = "linearizable"

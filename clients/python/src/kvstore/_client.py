@@ -23,11 +23,9 @@ from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
 from kvstore._locking import Acquisition
-from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange
+from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange, OnInvalid
 from kvstore._operations import (
     DOCUMENTS_VERSION,
-    HISTORY_VERSION,
-    PAST_READS_VERSION,
     UNSET,
     Consistency,
     CountPages,
@@ -142,6 +140,7 @@ class Client(HistoryMethods):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
         timeout: float | None = None,
@@ -156,6 +155,8 @@ class Client(HistoryMethods):
         `VersionMismatch`.
         if_unchanged: like `if_version`, but takes the result of a `get` of this key: its entry, or `None` if the key
         must still be missing.
+        if_exists: write only if the key exists, or else raise `KeyNotFound`. Without it, a late put with `keep_ttl`
+        recreates a deleted key without a TTL.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
         comment: a comment for the key history, 1 to 256 bytes. The write fails if no history policy covers the key.
@@ -165,7 +166,7 @@ class Client(HistoryMethods):
         operation = operations.put(
             key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation.with_comment(comment), timeout)
+        return self._run(operation.with_if_exists(if_exists).with_comment(comment), timeout)
 
     def put_text(
         self,
@@ -177,6 +178,7 @@ class Client(HistoryMethods):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
         timeout: float | None = None,
@@ -186,7 +188,7 @@ class Client(HistoryMethods):
         operation = operations.put_text(
             key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation.with_comment(comment), timeout)
+        return self._run(operation.with_if_exists(if_exists).with_comment(comment), timeout)
 
     def put_raw(
         self,
@@ -198,6 +200,7 @@ class Client(HistoryMethods):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
         timeout: float | None = None,
@@ -207,7 +210,7 @@ class Client(HistoryMethods):
         operation = operations.put_raw(
             key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation.with_comment(comment), timeout)
+        return self._run(operation.with_if_exists(if_exists).with_comment(comment), timeout)
 
     def get(
         self,
@@ -842,6 +845,8 @@ class Client(HistoryMethods):
         max_keys: int = MAX_KEYS,
         max_bytes: int = MAX_BYTES,
         on_change: OnChange | None = None,
+        validate: object = None,
+        on_invalid: OnInvalid | None = None,
         timeout: float | None = None,
     ) -> Cache:
         """Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed.
@@ -851,9 +856,14 @@ class Client(HistoryMethods):
         it would exceed a bound, it fails with the reason CACHE_TOO_LARGE.
         on_change: called with the key, its previous entry and its current entry after each change, but not for the
         initial state. A slow callback delays the cache, and an exception ends it.
+        validate: a type that each value must fit, as in a strict `decode`. The cache ignores any other value, so the key
+        keeps its last valid entry, if it had one.
+        on_invalid: a plain function that receives the `DecodeError` of each ignored value. The default logs it.
         timeout: the time limit in seconds for loading the initial state.
         """
-        options = CacheOptions(prefix, filter, max_keys, max_bytes, self._call_timeout(timeout), on_change)
+        options = CacheOptions(
+            prefix, filter, max_keys, max_bytes, self._call_timeout(timeout), on_change, validate, on_invalid
+        )
         return Cache(self, options)
 
     def grant_lease(self, ttl: Ttl, *, request_id: str | None = None, timeout: float | None = None) -> int:
@@ -950,12 +960,8 @@ class Client(HistoryMethods):
         return check.time_left()
 
     def _run(self, operation: Operation[T], timeout: float | None) -> T:
-        if operation.needs_v7:
-            timeout = self._check_version(timeout, PAST_READS_VERSION)
-        elif operation.needs_v6:
-            timeout = self._check_version(timeout, HISTORY_VERSION)
-        elif operation.needs_v3:
-            timeout = self._check_version(timeout)
+        if required := operation.required_version:
+            timeout = self._check_version(timeout, required)
 
         token = object()
         try:

@@ -16,6 +16,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, NewType, TypeVar, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
+from kvstore import _aliases as aliases
 from kvstore import _pydantic as pydantic
 from kvstore._encoding import encode
 
@@ -49,7 +50,31 @@ class MismatchError(Exception):
 
 def decode(text: str, kind: object) -> Any:
     """Decodes JSON text. Raises `MismatchError`, or `TypeError` for an unsupported type."""
-    return _convert(json.loads(text, parse_float=Decimal), kind, "")
+    document = json.loads(text, parse_float=Decimal)
+    if _is_projection(document) and _is_whole_document(kind):
+        problem = "it is a projection from `fields`, so the type would only have defaults; decode it as a dict"
+        raise MismatchError("", problem)
+    return _convert(document, kind, "")
+
+
+def _is_projection(document: object) -> bool:
+    return isinstance(document, dict) and len(document) > 0 and all(name[:1] in ("", "/") for name in document)
+
+
+def _is_whole_document(kind: Any) -> bool:
+    """True for a class that has fields, none of which is named by a JSON Pointer."""
+    origin = get_origin(kind) or kind
+    if origin is Annotated:
+        return _is_whole_document(get_args(kind)[0])
+    if origin in (Union, UnionType):
+        return all(option is NoneType or _is_whole_document(option) for option in get_args(kind))
+
+    names: list[object] = []
+    if pydantic.is_model(origin):
+        names = pydantic.member_names(origin)
+    elif isinstance(origin, type) and (dataclasses.is_dataclass(origin) or hasattr(origin, "__required_keys__")):
+        names = list(_hints(kind))
+    return len(names) > 0 and not any(name == "" or re.search(r"(^|['\"])/", str(name)) for name in names)
 
 
 def _convert(part: Any, kind: Any, pointer: str) -> Any:
@@ -134,7 +159,10 @@ def _unknown_members(part: dict[str, Any], kind: Any) -> int:
     origin = get_origin(kind) or kind
     if dataclasses.is_dataclass(origin) or hasattr(origin, "__required_keys__"):
         return len(part.keys() - _hints(kind).keys())
-    return len(part.keys() - getattr(origin, "model_fields", part).keys())
+    if hasattr(origin, "model_fields"):
+        names = {field.serialization_alias or name for name, field in origin.model_fields.items()}
+        return len(part.keys() - names - origin.model_fields.keys())
+    return 0
 
 
 def _choice(part: Any, kind: Any, pointer: str) -> Any:
@@ -175,7 +203,7 @@ def _mapping(part: Any, kind: Any, pointer: str) -> dict[Any, Any]:
     key_kind, item_kind = get_args(kind) or (str, Any)
     items = {}
     for name, item in part.items():
-        child = _child(pointer, name)
+        child = child_pointer(pointer, name)
         items[_key(name, key_kind, child)] = _convert(item, item_kind, child)
     return items
 
@@ -216,28 +244,30 @@ def _members(part: Any, kind: Any, hints: dict[str, Any], required: abc.Set[str]
     if not isinstance(part, dict):
         raise _unexpected(part, kind, pointer)
     if missing := required - part.keys():
-        raise MismatchError(_child(pointer, min(missing)), "the field is missing and has no default")
+        raise MismatchError(child_pointer(pointer, min(missing)), "the field is missing and has no default")
 
-    return {name: _convert(part[name], hint, _child(pointer, name)) for name, hint in hints.items() if name in part}
+    return {
+        name: _convert(part[name], hint, child_pointer(pointer, name)) for name, hint in hints.items() if name in part
+    }
 
 
 def _model(part: Any, kind: Any, pointer: str) -> Any:
     from pydantic import ValidationError
 
     validate = pydantic.adapter(kind).validate_json
-    text = encode(part)
+    text = encode(aliases.for_validation(part, kind))
     try:
         model = validate(text)
         if not _changes_as_float(part):
             return model
 
         # Pydantic parses JSON numbers as floats, but keeps every digit of a decimal in a string.
-        exact = encode(pydantic.quote_decimals(part, model))
+        exact = encode(aliases.for_validation(pydantic.quote_decimals(part, model), kind))
         return model if exact == text else validate(exact)
     except ValidationError as error:
         first = error.errors()[0]
         for name in first["loc"]:
-            pointer = _child(pointer, str(name))
+            pointer = child_pointer(pointer, str(name))
         raise MismatchError(pointer, first["msg"]) from error
 
 
@@ -284,7 +314,8 @@ def _substitute(hint: Any, generic: Any) -> Any:
     return hint
 
 
-def _child(pointer: str, name: str) -> str:
+def child_pointer(pointer: str, name: str) -> str:
+    """Returns the JSON Pointer of a member."""
     return f"{pointer}/{name.replace('~', '~0').replace('/', '~1')}"
 
 

@@ -20,6 +20,13 @@ _plain = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", 
 _CONVERTED_NAME = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 
 
+class EncodedValue:
+    """JSON text that is written as it is."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
 def encode(value: object) -> str:
     """Returns compact JSON text. Raises `TypeError` or `ValueError` rather than lose content."""
     try:
@@ -42,6 +49,8 @@ def _typed(value: object) -> str:
     if value is None or isinstance(value, (str, int, float)):
         return _plain(value)
 
+    if isinstance(value, EncodedValue):
+        return value.text
     if isinstance(value, dict):
         members = _unique([(_name(key), item) for key, item in value.items()])
         return "{" + ",".join(f"{_plain(name)}:{_typed(item)}" for name, item in members.items()) + "}"

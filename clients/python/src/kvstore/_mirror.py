@@ -5,11 +5,13 @@ from __future__ import annotations
 import inspect
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 from kvstore import _arguments as arguments
+from kvstore._locking import LOGGER
 from kvstore._operations import Entry
 from kvstore._watch import Change, Watching
-from kvstore.errors import DeadlineExceeded, KvError
+from kvstore.errors import DeadlineExceeded, DecodeError, KvError
 from kvstore.v1.kv_pb2 import FieldTest
 
 MAX_KEYS = 100_000
@@ -18,6 +20,7 @@ MAX_BYTES = 64 << 20
 #: A key, its previous entry and its current entry.
 Update = tuple[str, Entry | None, Entry | None]
 OnChange = Callable[[str, Entry | None, Entry | None], object]
+OnInvalid = Callable[[DecodeError], object]
 
 
 class CacheOptions:
@@ -31,6 +34,8 @@ class CacheOptions:
         max_bytes: int,
         timeout: float,
         on_change: OnChange | None = None,
+        validate: object = None,
+        on_invalid: OnInvalid | None = None,
     ) -> None:
         self.prefix = arguments.text("prefix", prefix)
         self.filter = arguments.instances("filter", filter, FieldTest)
@@ -43,6 +48,38 @@ class CacheOptions:
             raise arguments.wrong_type("on_change", "a function", on_change)
         if inspect.isgeneratorfunction(on_change) or inspect.isasyncgenfunction(on_change):
             raise TypeError("on_change is a generator function, whose body would never run; remove its yield")
+
+        self._kind = validate
+        self._on_invalid = on_invalid
+        if on_invalid is None:
+            return
+        if validate is None:
+            raise ValueError("on_invalid would never be called; also pass the type of the values as validate")
+        is_deferred = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+        if not callable(on_invalid) or any(test(on_invalid) for test in is_deferred):
+            raise arguments.wrong_type("on_invalid", "a plain function", on_invalid)
+
+    def accepts(self, entry: Entry) -> bool:
+        """Returns whether the entry passes `validate`, and reports it otherwise."""
+        if self._kind is None:
+            return True
+
+        try:
+            entry.decode(self._kind, strict=True)
+        except DecodeError as invalid:
+            self._report(invalid)
+            return False
+        return True
+
+    def _report(self, invalid: DecodeError) -> None:
+        if self._on_invalid is None:
+            LOGGER.warning("the cache of %r ignores a value: %s", self.prefix, invalid)
+            return
+
+        try:
+            self._on_invalid(invalid)
+        except Exception as error:
+            raise RuntimeError(f"on_invalid failed for key {invalid.key!r} with {error!r}; open a new cache") from error
 
     def timed_out(self) -> DeadlineExceeded:
         """Returns the error for an initial state that was not complete in time."""
@@ -101,6 +138,12 @@ class Mirror:
                 return [] if before is None else _differences(before, self._latest)
         else:
             previous = self._latest.get(change.key)
+            if change.entry is not None and not self._options.accepts(change.entry):
+                # After a reset, the last valid entry is still in the visible state.
+                change = replace(change, entry=previous or self._visible.get(change.key))
+                if change.entry is None:
+                    return []
+
             self._latest_bytes += _size(change.entry) - _size(previous)
             self._check("max_bytes", self._latest_bytes, self._options.max_bytes)
             if previous is None and change.entry is not None:

@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 from kvstore import _arguments as arguments
 from kvstore import _decoding as decoding
 from kvstore._arguments import Ttl
+from kvstore._strict import decode as strict_decode
 from kvstore.errors import DecodeError
 from kvstore.v1 import kv_pb2
 
@@ -42,7 +43,7 @@ RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
 DOCUMENTS_VERSION = 3
 #: The cluster version of key history, and also of key patterns, time fields, `contains_any` and aggregates.
 HISTORY_VERSION = 6
-#: The cluster version of past reads, history patterns, grace periods and prefix purges.
+#: The cluster version of past reads, history patterns, grace periods and prefix purges, and also of `if_exists`.
 PAST_READS_VERSION = 7
 
 #: The server's default page size, unless its operator has changed it.
@@ -74,23 +75,24 @@ class Entry:
         return json.loads(self.text)
 
     @overload
-    def decode(self, kind: type[T]) -> T: ...
+    def decode(self, kind: type[T], *, strict: bool = False) -> T: ...
 
     @overload
-    def decode(self, kind: object) -> Any: ...
+    def decode(self, kind: object, *, strict: bool = False) -> Any: ...
 
-    def decode(self, kind: object) -> Any:
+    def decode(self, kind: object, *, strict: bool = False) -> Any:
         """Returns the value as a `kind`, or raises a `DecodeError` that names the key and the field.
 
         kind: a dataclass, Pydantic model, `TypedDict`, `NamedTuple`, enum, `datetime`, `date`, `time`, `Decimal`,
         `UUID` or JSON type, or a collection or union of these, such as `list[User]`.
+        strict: also raise if `kind` would drop a member, change a number or a JSON type, or generate a default.
         """
         if self.text is None:
             problem = "it holds raw bytes; read them in `raw`" if self.raw is not None else "it was read with keys_only"
             raise DecodeError(self.key, "", problem)
 
         try:
-            return decoding.decode(self.text, kind)
+            return (strict_decode if strict else decoding.decode)(self.text, kind)
         except decoding.MismatchError as mismatch:
             raise DecodeError(self.key, mismatch.pointer, str(mismatch)) from mismatch.__cause__
 
@@ -174,7 +176,7 @@ class Operation(Generic[T]):
     needs_v3: bool = False
     #: Like `needs_v3`, for `HISTORY_VERSION`.
     needs_v6: bool = False
-    #: Like `needs_v3`, for `PAST_READS_VERSION`. Sessions have no such operation.
+    #: Like `needs_v3`, for `PAST_READS_VERSION`.
     needs_v7: bool = False
 
     def with_comment(self, comment: str | None) -> Operation[T]:
@@ -185,6 +187,24 @@ class Operation(Generic[T]):
         request: Any = self.request
         request.comment = arguments.text("comment", comment)
         return replace(self, needs_v6=True)
+
+    def with_if_exists(self, if_exists: bool) -> Operation[T]:
+        """Makes a put conditional on the key's existence, if `if_exists` is true."""
+        if if_exists is False:
+            return self
+
+        request: Any = self.request
+        request.if_exists = arguments.flag("if_exists", if_exists)
+        return replace(self, needs_v7=True)
+
+    @property
+    def required_version(self) -> int:
+        """The cluster version that must be checked first, or 0."""
+        if self.needs_v7:
+            return PAST_READS_VERSION
+        if self.needs_v6:
+            return HISTORY_VERSION
+        return DOCUMENTS_VERSION if self.needs_v3 else 0
 
     @property
     def method(self) -> str:

@@ -29,6 +29,16 @@ def adapter(kind: Any) -> Any:
     return TypeAdapter(kind)
 
 
+def member_names(kind: Any) -> list[object]:
+    """Returns the name or the alias of each field, or nothing if the model accepts any member."""
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    if config.get("extra") == "allow" or getattr(kind, "__pydantic_root_model__", False):
+        return []
+
+    fields = getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", {})
+    return [field.validation_alias or name for name, field in fields.items()]
+
+
 def dump(model: object) -> object:
     """Returns the content of a model, for `_encoding`."""
     return _restore(_dump(model, "json"), _dump(model, "python"))

@@ -16,7 +16,7 @@ from kvstore import _green as green
 from kvstore._endpoints import Headers
 from kvstore._fork import FORKS
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
-from kvstore._operations import HISTORY_VERSION, Operation
+from kvstore._operations import Operation
 from kvstore._renewal import Handover
 from kvstore._session_operations import SessionOperations
 from kvstore._streams import Slot
@@ -126,10 +126,8 @@ class Session(SessionOperations):
             raise self._broken
 
     def _run(self, operation: Operation[T]) -> Future[T]:
-        if operation.needs_v6:
-            self._check_version(required=HISTORY_VERSION)
-        elif operation.needs_v3:
-            self._check_version()
+        if required := operation.required_version:
+            self._check_version(required=required)
         future: Future[T] = Future()
         # The operation cannot be cancelled once it is queued, so cancelling the future would only hide its result.
         future.set_running_or_notify_cancel()

@@ -34,6 +34,7 @@ class SessionOperations(ABC):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
@@ -42,7 +43,7 @@ class SessionOperations(ABC):
         operation = operations.put(
             key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation.with_comment(comment))
+        return self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
     def put_text(
         self,
@@ -54,6 +55,7 @@ class SessionOperations(ABC):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
@@ -62,7 +64,7 @@ class SessionOperations(ABC):
         operation = operations.put_text(
             key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation.with_comment(comment))
+        return self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
     def put_raw(
         self,
@@ -74,6 +76,7 @@ class SessionOperations(ABC):
         lease: int | None = None,
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
+        if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
@@ -82,7 +85,7 @@ class SessionOperations(ABC):
         operation = operations.put_raw(
             key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation.with_comment(comment))
+        return self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
     def get(
         self, key: str, *, pointer: str | None = None, consistency: Consistency = "linearizable"
