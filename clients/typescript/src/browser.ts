@@ -1,5 +1,6 @@
 // The browser entry point: gRPC-Web over fetch.
 
+import { ConnectError, type Interceptor } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
 import type { Channel } from "./calls.js";
@@ -28,7 +29,8 @@ export class Client extends BaseClient {
     }
     const token = tokenOf(options.token);
     const connect = (endpoint: string): Channel => {
-      const transport = createGrpcWebTransport({ baseUrl: endpoint, interceptors: login(endpoint, token) });
+      const interceptors = [...corsHint(endpoint), ...login(endpoint, token)];
+      const transport = createGrpcWebTransport({ baseUrl: endpoint, interceptors });
       return {
         transport,
         pipelines: overTransport(transport, (flush) => queueMicrotask(flush)),
@@ -37,4 +39,18 @@ export class Client extends BaseClient {
     };
     super(options, globalThis.location?.origin ?? "", connect, undefined, undefined, token);
   }
+}
+
+/** Names the likely cause of a failed fetch from another origin, because browsers hide a CORS rejection from the page. */
+function corsHint(endpoint: string): Interceptor[] {
+  const origin = globalThis.location?.origin;
+  if (origin === undefined || new URL(endpoint).origin === origin) {
+    return [];
+  }
+
+  const hint = `if the node is running, add ${origin} to its setting kvstore.cors.origins`;
+  const explain = (thrown: unknown): never => {
+    throw thrown instanceof TypeError ? new ConnectError(`${thrown.message}; ${hint}`, undefined, undefined, undefined, thrown) : thrown;
+  };
+  return [(next) => (request) => next(request).catch(explain)];
 }

@@ -28,9 +28,14 @@ export interface CacheOptions<E extends Entry = Entry> {
 }
 
 /** An internal option that converts each entry before it is cached. The ESM and CommonJS builds share the symbol. */
-export const DECODE = Symbol.for("kvstore.cache.decode");
+export const DECODER = Symbol.for("kvstore.cache.decoder");
 
-type InternalOptions = CacheOptions & { [DECODE]?: (entry: Entry) => Promise<Entry> };
+export interface Decoder {
+  readonly decode: (entry: Entry) => Promise<Entry>;
+  readonly onInvalid: ((error: KvError) => unknown) | undefined;
+}
+
+type InternalOptions = CacheOptions & { [DECODER]?: Decoder };
 
 type Bound = "maxKeys" | "maxBytes";
 
@@ -46,7 +51,9 @@ export class Cache<E extends Entry = Entry> {
   readonly #prefix: string;
   readonly #bounds: Readonly<Record<Bound, number>>;
   readonly #onChange: CacheOptions["onChange"];
-  readonly #decode: InternalOptions[typeof DECODE];
+  readonly #decoder: Decoder | undefined;
+  /** The error of each cached entry that could not be decoded. */
+  readonly #mismatches = new WeakMap<Entry, unknown>();
   /** Ends the watch. Its reason is the error that reads throw. */
   readonly #end = new AbortController();
   #visible = new Map<string, Entry>();
@@ -59,7 +66,7 @@ export class Cache<E extends Entry = Entry> {
   private constructor(calls: Calls, prefix: string, options: InternalOptions) {
     const { maxKeys = 100_000, maxBytes = 64 << 20 } = options;
     this.#onChange = options.onChange;
-    this.#decode = options[DECODE];
+    this.#decoder = options[DECODER];
     this.#calls = calls;
     this.#prefix = text(prefix, "the prefix", "INVALID_KEY");
     this.#bounds = { maxKeys, maxBytes };
@@ -103,12 +110,13 @@ export class Cache<E extends Entry = Entry> {
     if (!keyText(key).startsWith(this.#prefix)) {
       throw invalid("INVALID_KEY", `key ${JSON.stringify(key)} is outside the cached prefix ${JSON.stringify(this.#prefix)}`);
     }
-    return this.#read().get(key);
+    const entry = this.#read().get(key);
+    return entry && this.#valid(entry);
   }
 
   /** Returns a new array of all entries, in key order. */
   entries(): E[] {
-    return [...this.#read().values()].sort((a, b) => compareKeys(a.key, b.key));
+    return Array.from(this.#read().values(), (entry) => this.#valid(entry)).sort((a, b) => compareKeys(a.key, b.key));
   }
 
   /** The number of entries. */
@@ -137,6 +145,13 @@ export class Cache<E extends Entry = Entry> {
     return this.#visible as Map<string, E>;
   }
 
+  #valid(entry: E): E {
+    if (this.#mismatches.has(entry)) {
+      throw this.#mismatches.get(entry);
+    }
+    return entry;
+  }
+
   #fail(error: unknown): void {
     this.#end.abort(error);
     this.#visible.clear();
@@ -148,7 +163,7 @@ export class Cache<E extends Entry = Entry> {
       for await (const change of changes) {
         if ("key" in change) {
           const entry = change.kind === "put" ? change.entry : undefined;
-          await this.#apply(change.key, entry && this.#decode ? await this.#decode(entry) : entry);
+          await this.#apply(change.key, entry && this.#decoder ? await this.#decode(entry, this.#decoder) : entry);
         } else if (change.kind === "reset") {
           this.#latest = new Map();
           this.#latestBytes = 0;
@@ -164,6 +179,23 @@ export class Cache<E extends Entry = Entry> {
         console.warn(`kvstore: the cache of ${JSON.stringify(this.#prefix)} has stopped`, error);
       }
       this.#fail(error);
+    }
+  }
+
+  /** Returns the entry that the cache should have for a put, and reports an invalid value. */
+  async #decode(entry: Entry, { decode, onInvalid }: Decoder): Promise<Entry | undefined> {
+    try {
+      return await decode(entry);
+    } catch (error) {
+      if (!onInvalid) {
+        console.warn(`kvstore: the cache of ${JSON.stringify(this.#prefix)} has an invalid value`, error);
+        this.#mismatches.set(entry, error);
+        return entry;
+      }
+
+      await callback("onInvalid", entry.key, () => onInvalid(error as KvError));
+      // After a reset, the last valid entry is still in the visible state.
+      return this.#latest.get(entry.key) ?? this.#visible.get(entry.key);
     }
   }
 
@@ -199,18 +231,16 @@ export class Cache<E extends Entry = Entry> {
     this.#loaded = true;
   }
 
-  async #notify(key: string, previous: Entry | undefined, current: Entry | undefined): Promise<void> {
-    if (!this.#onChange || isSame(previous, current)) {
+  /** Calls `onChange`, for which an invalid value is a missing key. */
+  async #notify(key: string, ...entries: [Entry | undefined, Entry | undefined]): Promise<void> {
+    const [previous, current] = entries.map((entry) => (entry && this.#mismatches.has(entry) ? undefined : entry));
+    const onChange = this.#onChange;
+    if (!onChange || isSame(previous, current)) {
       return;
     }
 
     this.#read(); // Throws if an earlier call has closed the cache.
-    try {
-      await this.#onChange(key, previous, current);
-    } catch (cause) {
-      const message = `onChange failed for key ${JSON.stringify(key)}: ${String(cause)}; catch errors in the callback, and open a new cache`;
-      throw new KvError("other", "UNKNOWN", "CALLBACK_FAILED", message, { key }, { cause });
-    }
+    await callback("onChange", key, () => onChange.call(this, key, previous, current));
   }
 
   #checkBound(name: Bound, size: number): void {
@@ -220,6 +250,15 @@ export class Cache<E extends Entry = Entry> {
         "raise it, or use a longer prefix or a filter";
       throw new KvError("other", "OUT_OF_RANGE", "CACHE_TOO_LARGE", message);
     }
+  }
+}
+
+async function callback(name: string, key: string, call: () => unknown): Promise<void> {
+  try {
+    await call();
+  } catch (cause) {
+    const message = `${name} failed for key ${JSON.stringify(key)}: ${String(cause)}; catch errors in the callback, and open a new cache`;
+    throw new KvError("other", "UNKNOWN", "CALLBACK_FAILED", message, { key }, { cause });
   }
 }
 

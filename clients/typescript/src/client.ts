@@ -44,7 +44,7 @@ import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
 import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
 import { putNeedsV3, someKey, txnNeedsV3, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
-import { HISTORY_VERSION, MULTI_TENANCY_VERSION, VersionCheck } from "./version.js";
+import { HISTORY_VERSION, IF_EXISTS_VERSION, MULTI_TENANCY_VERSION, VersionCheck } from "./version.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
 export interface ClientOptions {
@@ -107,7 +107,13 @@ export interface DeleteOptions extends WriteOptions, CommentOptions {
   ifUnchanged?: Entry | undefined;
 }
 
-export interface PutOptions extends DeleteOptions, ExpiryOptions {}
+export interface PutOptions extends DeleteOptions, ExpiryOptions {
+  /**
+   * Write only if the key exists, or else throw `key-not-found`. Without it, a late put with `keepTtl` recreates a
+   * deleted key without a TTL.
+   */
+  ifExists?: boolean | undefined;
+}
 
 export type TouchOptions = Omit<DeleteOptions, "comment">;
 
@@ -256,8 +262,10 @@ export abstract class BaseClient {
     content: MessageInitShape<typeof PutRequestSchema>["content"] & object,
     options: PutOptions,
   ): Promise<bigint> {
-    const request = create(PutRequestSchema, { key: keyText(key), content, ...writeFields(key, options), ...lifetime(options) });
-    const answer = await this.#write(request, options, (stub, call) => stub.put(request, call), writeRoute(key), putNeedsV3(request));
+    const ifExists = options.ifExists === true;
+    const request = create(PutRequestSchema, { key: keyText(key), content, ifExists, ...writeFields(key, options), ...lifetime(options) });
+    const checked = ifExists ? await this.#version.require(options, IF_EXISTS_VERSION) : options;
+    const answer = await this.#write(request, checked, (stub, call) => stub.put(request, call), writeRoute(key), putNeedsV3(request));
     return answer.version;
   }
 

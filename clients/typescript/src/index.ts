@@ -40,5 +40,6 @@ export type { ExpiryOptions, Transaction } from "./transact.js";
 export type { Condition, Content, Operation, OperationResult, TxnOptions, TxnResult } from "./txn.js";
 export { unchanged } from "./txn.js";
 export { typed, type TypedChange, type TypedClient, type TypedQueryPage, type TypedTransaction } from "./typed.js";
+export type { TypedCacheOptions, TypedOptions } from "./typed.js";
 export { applyChange, type Change, type GoneChange, type Notice, type PutChange, type WatchOptions } from "./watch.js";
 export type { FilteredChange, FilteredWatchOptions, UnmatchedChange } from "./watch.js";

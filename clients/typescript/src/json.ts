@@ -19,17 +19,18 @@ const UNDEFINED: Fault = { path: "", what: "undefined" };
 
 /**
  * Encodes a value like `JSON.stringify`, but rejects anything that would be lost. Error messages refer to the value as
- * `name`.
+ * `name`. A bigint is rejected too, unless `ofBigint` converts it.
  */
-export function jsonText(value: unknown, name = "value"): string {
+export function jsonText(value: unknown, name = "value", ofBigint?: (integer: bigint) => string): string {
+  const replacer = ofBigint && ((_: string, part: unknown) => (typeof part === "bigint" ? ofBigint(part) : part));
   let text: string | undefined;
   let refused: unknown;
   try {
-    text = JSON.stringify(value) as string | undefined;
+    text = JSON.stringify(value, replacer) as string | undefined;
   } catch (thrown) {
     refused = thrown;
   }
-  const fault = faultOf(value, "", []);
+  const fault = faultOf(value, "", { ancestors: [], allowsBigints: ofBigint !== undefined });
   if (fault !== undefined) {
     const remedy = fault.convertible ? "; convert it to plain data, or give it a toJSON method" : "";
     const message = `${name}${fault.path} is ${fault.what}, which JSON cannot express${remedy}`;
@@ -41,10 +42,14 @@ export function jsonText(value: unknown, name = "value"): string {
   return text;
 }
 
-/**
- * Finds the first unencodable part of a value. `key` is the value's property name, and `around` holds its ancestors.
- */
-function faultOf(given: unknown, key: string | number, around: object[]): Fault | undefined {
+/** The state of a search for a fault. */
+interface Walk {
+  readonly ancestors: object[];
+  readonly allowsBigints: boolean;
+}
+
+/** Finds the first unencodable part of a value. `key` is the value's property name. */
+function faultOf(given: unknown, key: string | number, walk: Walk): Fault | undefined {
   const value = written(given, String(key));
   switch (typeof value) {
     case "string":
@@ -55,7 +60,7 @@ function faultOf(given: unknown, key: string | number, around: object[]): Fault 
     case "undefined":
       return UNDEFINED;
     case "bigint":
-      return { path: "", what: "a bigint", thrown: true };
+      return walk.allowsBigints ? undefined : { path: "", what: "a bigint", thrown: true };
     case "function":
     case "symbol":
       return { path: "", what: `a ${typeof value}` };
@@ -64,22 +69,22 @@ function faultOf(given: unknown, key: string | number, around: object[]): Fault 
   if (object === null) {
     return typeName(given) === "Date" ? { path: "", what: "an invalid date" } : undefined;
   }
-  if (around.includes(object)) {
+  if (walk.ancestors.includes(object)) {
     return { path: "", what: "an object that contains itself", thrown: true };
   }
 
   const type = typeName(object);
   if (/^(Number|String|Boolean|BigInt)$/.test(type) && typeof object.valueOf() !== "object") {
-    return faultOf(object.valueOf(), key, around);
+    return faultOf(object.valueOf(), key, walk);
   }
   if (hidesContent(object, type)) {
     const name = object.constructor?.name || type;
     return { path: "", what: `${/^[AEIO]/.test(name) ? "an" : "a"} ${name}`, convertible: type !== "Promise" };
   }
 
-  around.push(object);
-  const fault = Array.isArray(object) ? faultInArray(object, around) : faultInObject(object as Record<string, unknown>, around);
-  around.pop();
+  walk.ancestors.push(object);
+  const fault = Array.isArray(object) ? faultInArray(object, walk) : faultInObject(object as Record<string, unknown>, walk);
+  walk.ancestors.pop();
   return fault;
 }
 
@@ -112,9 +117,9 @@ function hasPrivateFields(object: object): boolean {
   return false;
 }
 
-function faultInArray(items: readonly unknown[], around: object[]): Fault | undefined {
+function faultInArray(items: readonly unknown[], walk: Walk): Fault | undefined {
   for (let index = 0; index < items.length; index++) {
-    const fault = faultOf(items[index], index, around);
+    const fault = faultOf(items[index], index, walk);
     if (fault !== undefined) {
       return { ...fault, path: `[${index}]${fault.path}` };
     }
@@ -123,9 +128,9 @@ function faultInArray(items: readonly unknown[], around: object[]): Fault | unde
 }
 
 /** An undefined property counts as absent, as usual in JavaScript. */
-function faultInObject(members: Readonly<Record<string, unknown>>, around: object[]): Fault | undefined {
+function faultInObject(members: Readonly<Record<string, unknown>>, walk: Walk): Fault | undefined {
   for (const key of Object.keys(members)) {
-    const fault = faultOf(members[key], key, around);
+    const fault = faultOf(members[key], key, walk);
     if (fault !== undefined && fault !== UNDEFINED) {
       const step = /^[\p{L}_$][\p{L}\p{N}_$]*$/u.test(key) ? `.${key}` : `[${JSON.stringify(key)}]`;
       return { ...fault, path: step + fault.path };

@@ -1,13 +1,13 @@
 // Views of a client and of a transaction that validate every value with a schema.
 
 import { pairsOf } from "./arguments.js";
-import { DECODE, type Cache, type CacheOptions } from "./cache.js";
+import { type Cache, type CacheOptions, DECODER, type Decoder } from "./cache.js";
 import type { BaseClient, BatchPutOptions, Entries, GetOptions, PutOptions, RangeOptions, ReadOptions, ScanOptions } from "./client.js";
 import type { Entry } from "./entry.js";
-import { invalid } from "./errors.js";
+import { invalid, type KvError } from "./errors.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import type { DocumentQueryOptions, QueryPage, QueryPageOptions } from "./queries.js";
-import { decode, encode, type StandardSchema, type TypedEntry } from "./schema.js";
+import { Codec, type StandardSchema, type TypedEntry } from "./schema.js";
 import type { ExpiryOptions, Transaction } from "./transact.js";
 import type { FilteredChange, FilteredWatchOptions, PutChange } from "./watch.js";
 
@@ -27,39 +27,61 @@ export interface TypedTransaction<Output, Input = Output> {
 
 type WithValues<Options> = Omit<Options, "keysOnly">;
 
+export interface TypedOptions {
+  /**
+   * Makes reads, filters and the stored document agree. Writes also store the schema's defaults. A value fails if the
+   * schema would drop one of its members, round one of its numbers, or generate a default on each read.
+   */
+  strict?: boolean | undefined;
+}
+
+export interface TypedCacheOptions<T> extends CacheOptions<TypedEntry<T>> {
+  /**
+   * Receives the TYPE_MISMATCH error of each invalid value. The cache then ignores that value, so the key keeps its
+   * last valid entry, if it had one. The cache awaits the result, and fails if the callback throws.
+   */
+  onInvalid?: ((error: KvError) => unknown) | undefined;
+}
+
 /** Returns a view of the client that validates values with a Standard Schema, such as a Zod or Valibot schema. */
-export function typed<Input, Output>(client: BaseClient, schema: StandardSchema<Input, Output>): TypedClient<Output, Input> {
+export function typed<Input, Output>(
+  client: BaseClient,
+  schema: StandardSchema<Input, Output>,
+  options: TypedOptions = {},
+): TypedClient<Output, Input> {
+  checkOptions("typed", options, { strict: "flag" });
   if (schema?.["~standard"]?.version !== 1) {
     throw invalid("INVALID_OPTION", "typed: the schema must implement Standard Schema version 1, as those of Zod 4 and Valibot 1 do");
   }
-  return new TypedClient(client, schema);
+  return new TypedClient(client, new Codec(schema, options.strict === true));
 }
 
 /**
  * The methods work like those of the client. A value that fails the schema throws a `KvError` with the reason
  * TYPE_MISMATCH. Writes store the given value instead of the schema's output, because each read applies the schema.
+ * An integer beyond 2^53 reaches the schema as a bigint, and a bigint is stored as a number.
  */
 export class TypedClient<Output, Input = Output> {
   readonly #client: BaseClient;
-  readonly #schema: StandardSchema<Input, Output>;
+  readonly #codec: Codec<Output>;
 
   /** @internal */
-  constructor(client: BaseClient, schema: StandardSchema<Input, Output>) {
+  constructor(client: BaseClient, codec: Codec<Output>) {
     this.#client = client;
-    this.#schema = schema;
+    this.#codec = codec;
   }
 
   /** Validates an entry from an untyped call, such as `txn`. */
   decode(entry: Entry): Promise<TypedEntry<Output>> {
-    return decode(this.#schema, entry);
+    return this.#codec.decode(entry);
   }
 
   async put(key: string, value: Input, options?: PutOptions): Promise<bigint> {
-    return this.#client.putText(key, await encode(this.#schema, key, value), options);
+    return this.#client.putText(key, await this.#codec.encode(key, value), options);
   }
 
   async batchPut(entries: Entries<Input>, options?: BatchPutOptions): Promise<number> {
-    const texts = pairsOf(entries).map(async ([key, value]) => [key, await encode(this.#schema, key, value)] as const);
+    const texts = pairsOf(entries).map(async ([key, value]) => [key, await this.#codec.encode(key, value)] as const);
     return this.#client.batchPutText(new Map(await Promise.all(texts)), options);
   }
 
@@ -95,10 +117,15 @@ export class TypedClient<Output, Input = Output> {
     }
   }
 
-  /** Validates each value as it arrives, so a mismatch is a final error. Readers share values, so do not modify them. */
-  async cache(prefix: string, options: CacheOptions<TypedEntry<Output>> = {}): Promise<Cache<TypedEntry<Output>>> {
-    checkOptions("cache", options, SCHEMAS.cache);
-    const decoding: CacheOptions = Object.create(options, { [DECODE]: { value: this.decode.bind(this) } });
+  /**
+   * Validates each value as it arrives. Without `onInvalid`, the reads that include an invalid value throw until it is
+   * replaced. Readers share values, so do not modify them.
+   */
+  async cache(prefix: string, options: TypedCacheOptions<Output> = {}): Promise<Cache<TypedEntry<Output>>> {
+    checkOptions("cache", options, { ...SCHEMAS.cache, onInvalid: "callback" });
+    const { filter, maxKeys, maxBytes, onChange, timeoutMs, signal, onInvalid } = options;
+    const decoder: Decoder = { decode: this.decode.bind(this), onInvalid };
+    const decoding = { filter, maxKeys, maxBytes, onChange, timeoutMs, signal, [DECODER]: decoder } as CacheOptions;
     return (await this.#client.cache(prefix, decoding)) as Cache<TypedEntry<Output>>;
   }
 
@@ -114,7 +141,7 @@ export class TypedClient<Output, Input = Output> {
 
       // Not async, so that an invalid value fails the function even if the result is not awaited.
       put: (key, value, options) => {
-        const text = encode(this.#schema, key, value);
+        const text = this.#codec.encode(key, value);
         const write = (valid: string): void => transaction.putText(key, valid, options);
         return typeof text === "string" ? Promise.resolve(write(text)) : transaction.track("put", key, text.then(write));
       },

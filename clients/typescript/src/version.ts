@@ -14,6 +14,8 @@ export const HISTORY_VERSION = 6;
 export const MULTI_TENANCY_VERSION = 6;
 /** The cluster version of past reads, history patterns, grace periods and prefix purges. */
 export const PAST_READS_VERSION = 7;
+/** The cluster version of `ifExists`. */
+export const IF_EXISTS_VERSION = 7;
 /** How long a node that has just started may report a lower version. */
 const STARTUP_MS = 3_000;
 const RETRY_MS = 100;

@@ -241,18 +241,19 @@ describe("the client in a browser", () => {
       assert.equal(count, 1);
     }));
 
-  test("an origin that the server does not allow is a failure of the transport", () =>
+  test("an origin that the server does not allow is a failure of the transport that names the setting", () =>
     onPage(async (page) => {
       const errors = await page.evaluate(async (endpoint) => {
         // Long enough for all retries, because an expired deadline would produce a different error.
         const kv = new kit.Client({ endpoints: endpoint, timeoutMs: 30_000 });
         const calls = [() => kv.get("a"), () => kv.put("a", 1)];
         const thrown = await Promise.all(calls.map((call) => call().catch((error: unknown) => error as KvError)));
-        return thrown.map((error) => (error instanceof kit.KvError ? [error.kind, error.code, error.reason] : "no error"));
+        const hint = `add ${location.origin} to its setting kvstore.cors.origins`;
+        return thrown.map((error) => (error instanceof kit.KvError ? [error.kind, error.code, error.reason, error.message.includes(hint)] : "no error"));
       }, ENDPOINT);
       assert.deepEqual(errors, [
-        ["unavailable", "UNAVAILABLE", ""],
-        ["outcome-unknown", "UNAVAILABLE", ""],
+        ["unavailable", "UNAVAILABLE", "", true],
+        ["outcome-unknown", "UNAVAILABLE", "", true],
       ]);
     }, `http://localhost:${PORT}`));
 

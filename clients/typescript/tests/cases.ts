@@ -73,7 +73,7 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
     keys: string[];
   };
   const ifVersion = if_version === undefined ? undefined : BigInt(if_version as number | bigint);
-  const write = { ...lifetimeOf(given), requestId: request_id as string, ifVersion };
+  const write = { ...lifetimeOf(given), requestId: request_id as string, ifVersion, ifExists: given["if_exists"] as boolean };
   const filter = (given["filter"] as Fields[] | undefined)?.map(fieldTest);
   const range = { ...rest, start: start as string, end: end as string, keysOnly: keys_only as boolean, filter };
   const query = { ...range, orderBy: order_by as string, ignoreCase: ignore_case as string[], asTime: as_time as string[], pageSize: page_size as number };
