@@ -54,6 +54,7 @@ type Cache struct {
 	ready             chan struct{}      // closed when the initial state is complete
 	done              chan struct{}      // closed when the watch has ended
 	onChange          func(*Cache, CacheChange) error
+	accepts           func(*Entry) bool // nil without validation
 	inCallback        atomic.Bool
 
 	mutex        sync.RWMutex
@@ -68,8 +69,8 @@ type Cache struct {
 // Cache loads the keys under prefix, and keeps them current with a watch until [Cache.Close]. The deadline and
 // cancellation of ctx apply only to loading.
 //
-// Options: [WithFilter], [WithMaxKeys], [WithMaxBytes], [WithOnChange]. A cache never evicts: if it would exceed a
-// bound, it fails with the reason CACHE_TOO_LARGE.
+// Options: [WithFilter], [WithMaxKeys], [WithMaxBytes], [WithOnChange], [WithValidation]. A cache never evicts: if it
+// would exceed a bound, it fails with the reason CACHE_TOO_LARGE.
 func (c *Client) Cache(ctx context.Context, prefix string, given ...Option) (*Cache, error) {
 	o, err := collect(callCache, given)
 	if err != nil {
@@ -94,6 +95,7 @@ func (c *Client) Cache(ctx context.Context, prefix string, given ...Option) (*Ca
 	cache := &Cache{
 		client: c, prefix: prefix, maxKeys: o.maxKeys, maxBytes: o.maxBytes, cancel: func() { stop(nil) },
 		ready: make(chan struct{}), done: make(chan struct{}), latest: make(map[string]*Entry), onChange: o.onChange,
+		accepts: o.accepts,
 	}
 	go cache.follow(c.changes(background, c.timeoutOf(ctx), watch))
 
@@ -196,6 +198,10 @@ func (c *Cache) fail(err error) {
 }
 
 func (c *Cache) applyAndNotify(change *Change) error {
+	if change = c.validated(change); change == nil {
+		return c.read(func() {})
+	}
+
 	applied, err := c.apply(change)
 	if err != nil {
 		return err

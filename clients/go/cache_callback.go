@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -26,6 +27,45 @@ type CacheChange struct {
 // an error or panics, the application has missed a change, so every later read fails with the reason CALLBACK_FAILED.
 func WithOnChange(callback func(*Cache, CacheChange) error) Option {
 	return option("WithOnChange", callCache, func(o *options) { o.onChange = callback })
+}
+
+// WithValidation ignores each value that [AsStrict] cannot decode as a T, and passes the [ErrDecode] to onInvalid. The
+// key keeps its last valid entry, if it had one. For Cache.
+func WithValidation[T any](onInvalid func(error)) Option {
+	return Option{"WithValidation", callCache, func(o *options) error {
+		if onInvalid == nil {
+			return invalid(reasonInvalidOption, "WithValidation needs a function that receives the errors")
+		}
+
+		o.accepts = func(entry *Entry) bool {
+			_, err := AsStrict[T](entry, nil)
+			if err != nil {
+				onInvalid(err)
+			}
+			return err == nil
+		}
+		return nil
+	}}
+}
+
+// validated returns change, or else a put of the key's last valid entry, or else nil.
+func (c *Cache) validated(change *Change) *Change {
+	isValid := c.accepts == nil || change.Entry == nil
+	if !isValid {
+		c.call("WithValidation", change.Key, func() error { isValid = c.accepts(change.Entry); return nil })
+	}
+	if isValid {
+		return change
+	}
+
+	// After a reset, the last valid entry is still in the visible state.
+	kept := *change
+	kept.Entry = nil
+	_ = c.read(func() { kept.Entry = cmp.Or(c.latest[change.Key], c.visible[change.Key]) })
+	if kept.Entry == nil {
+		return nil
+	}
+	return &kept
 }
 
 // differs ignores the remaining TTL, because it depends on when an entry was read.
@@ -53,9 +93,15 @@ func changesBetween(previous, current map[string]*Entry) (changes []CacheChange)
 	return changes
 }
 
-// notify calls the callback unless the cache has ended, and fails the cache if the callback fails. It holds no lock
-// during the call, so that the callback can use the cache.
 func (c *Cache) notify(change CacheChange) {
+	c.call("WithOnChange", change.Key, func() error {
+		return c.onChange(c, CacheChange{change.Key, cloneEntry(change.Previous), cloneEntry(change.Current)})
+	})
+}
+
+// call runs the callback of an option unless the cache has ended, and fails the cache if the callback fails. It holds
+// no lock during the call, so that the callback can use the cache.
+func (c *Cache) call(option, key string, callback func() error) {
 	if err := c.read(func() { c.inCallback.Store(true) }); err != nil {
 		return
 	}
@@ -69,8 +115,8 @@ func (c *Cache) notify(change CacheChange) {
 
 		if cause != nil {
 			c.fail(&Error{Code: codes.Unknown, Reason: reasonCallbackFailed, cause: cause, Message: fmt.Sprintf(
-				"the cache's WithOnChange callback failed for %q: %v; fix the cause and open a new cache", change.Key, cause)})
+				"the cache's %s callback failed for %q: %v; fix the cause and open a new cache", option, key, cause)})
 		}
 	}()
-	cause = c.onChange(c, CacheChange{change.Key, cloneEntry(change.Previous), cloneEntry(change.Current)})
+	cause = callback()
 }

@@ -7,7 +7,8 @@ import (
 )
 
 // Put stores value, which can be anything that encoding/json can marshal without loss, and returns the key's new version.
-// Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfUnchanged], [WithIfVersion], [WithRequestID], [WithComment].
+// Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfUnchanged], [WithIfVersion], [WithIfExists], [WithRequestID],
+// [WithComment].
 func (c *Client) Put(ctx context.Context, key string, value any, options ...Option) (uint64, error) {
 	request, err := putJSON(key, value, options)
 	return putMethod.call(ctx, c, request, err)

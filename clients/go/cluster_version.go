@@ -22,6 +22,8 @@ const (
 	multiTenancyVersion = 6
 	// The cluster version that added past reads, history patterns, grace periods and prefix purges.
 	pastReadsVersion = 7
+	// The cluster version that added WithIfExists.
+	ifExistsVersion = 7
 	// A node that has just started may briefly report a lower version, so the check is repeated.
 	versionWaitMax  = 3 * time.Second
 	versionInterval = 100 * time.Millisecond
@@ -77,6 +79,9 @@ func (c *Client) fetchRing(ctx context.Context) (*pb.GetRingResponse, error) {
 func requiredVersion(request any) uint32 {
 	if needsPastReadsVersion(request) {
 		return pastReadsVersion
+	}
+	if put, isPut := request.(*pb.PutRequest); isPut && put.IfExists {
+		return ifExistsVersion
 	}
 
 	switch r := request.(type) {

@@ -559,6 +559,8 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 			if step["op"] != "touch" && step["op"] != "grant_lease" {
 				options = append(options, kvstore.WithTTL(r.seconds(value)))
 			}
+		case "if_exists":
+			options = append(options, kvstore.WithIfExists())
 		case "keep_ttl":
 			if value == true {
 				options = append(options, kvstore.WithKeepTTL())

@@ -110,6 +110,7 @@ type options struct {
 	progress    bool
 
 	keepTTL      bool
+	ifExists     bool
 	lease        *uint64
 	attachedKeys bool
 	create       bool
@@ -121,6 +122,7 @@ type options struct {
 	maxKeys      int
 	maxBytes     int
 	onChange     func(*Cache, CacheChange) error
+	accepts      func(*Entry) bool
 
 	membership []*pb.MembershipTest
 	orderBy    *string
@@ -163,6 +165,12 @@ func ttlSeconds(ttl time.Duration) (uint32, error) {
 // variants.
 func WithKeepTTL() Option {
 	return option("WithKeepTTL", callPut|callOpPut, func(o *options) { o.keepTTL = true })
+}
+
+// WithIfExists writes only if the key exists. Otherwise the call fails with [ErrKeyNotFound]. Without it, a late put
+// with [WithKeepTTL] recreates a deleted key without a TTL. For Put, PutText and PutRaw.
+func WithIfExists() Option {
+	return option("WithIfExists", callPut, func(o *options) { o.ifExists = true })
 }
 
 // WithIfVersion writes only if the key has this version; 0 means only if the key does not exist. Otherwise

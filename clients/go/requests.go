@@ -42,7 +42,8 @@ func putRaw(key string, raw []byte, given []Option) (*pb.PutRequest, error) {
 func put(key string, given []Option) (*pb.PutRequest, error) {
 	o, err := single(callPut, key, given)
 	return &pb.PutRequest{
-		Key: key, Ttl: o.ttl, KeepTtl: o.keepTTL, Lease: o.lease, IfVersion: o.ifVersion, RequestId: o.requestID, Comment: o.comment,
+		Key: key, Ttl: o.ttl, KeepTtl: o.keepTTL, Lease: o.lease, IfVersion: o.ifVersion, IfExists: o.ifExists,
+		RequestId: o.requestID, Comment: o.comment,
 	}, err
 }
 

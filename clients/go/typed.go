@@ -1,8 +1,12 @@
 package kvstore
 
 import (
+	"encoding/json"
+	"errors"
 	"iter"
 	"reflect"
+	"slices"
+	"strings"
 )
 
 // Typed is an entry with its decoded document. For a missing key, Entry is nil and Value is the zero value.
@@ -22,18 +26,57 @@ type TypedChange[T any] struct {
 //	user, err := kvstore.As[User](client.Get(ctx, "user/ada"))
 //
 // A value that does not fit is an [ErrDecode]. The rules are those of json.Unmarshal, so unknown members are ignored,
-// and missing or null members leave zero values.
+// and missing or null members leave zero values. However, an integer that a float64 would round does not fit, and a
+// projection fits only a map, or a struct whose tags are its JSON Pointers. [AsStrict] checks more.
 func As[T any](entry *Entry, err error) (Typed[T], error) {
 	if err != nil || entry == nil {
 		return Typed[T]{}, err
 	}
 
 	var value T
-	if err := entry.JSON(&value); err != nil {
+	if err := decodeInto(entry, &value); err != nil {
 		return Typed[T]{Entry: entry}, decodeError(entry.Key, reflect.TypeFor[T](), err)
 	}
 	return Typed[T]{entry, value}, nil
 }
+
+func decodeInto[T any](entry *Entry, value *T) error {
+	if isProjection(entry.Text) && isWholeDocument(pointee(reflect.TypeFor[T]())) {
+		return errors.New(`it is a projection from WithFields, so every field would be zero; use tags such as json:"/name"`)
+	}
+	if err := entry.JSON(value); err != nil {
+		return err
+	}
+	return checkNumbers(entry.Text, value, false)
+}
+
+// isProjection reports whether text has members, all of which are named by JSON Pointers.
+func isProjection(text string) bool {
+	// The server writes projections without white space, so the first name rules out most documents.
+	if !strings.HasPrefix(text, `{"/`) && !strings.HasPrefix(text, `{""`) {
+		return false
+	}
+
+	members, _ := withNumbers(text).(map[string]any)
+	for name := range members {
+		if !isPointer(name) {
+			return false
+		}
+	}
+	return true
+}
+
+// isWholeDocument reports whether t is a struct with fields, none of which is named by a JSON Pointer.
+func isWholeDocument(t reflect.Type) bool {
+	if t.Kind() != reflect.Struct || reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]()) {
+		return false
+	}
+
+	fields := jsonFieldsOf(t)
+	return len(fields) > 0 && !slices.ContainsFunc(fields, func(field jsonField) bool { return isPointer(field.jsonName) })
+}
+
+func isPointer(name string) bool { return name == "" || name[0] == '/' }
 
 // AsSlice is like [As], for the result of [Client.BatchGet] or [Cache.Entries].
 func AsSlice[T any](entries []*Entry, err error) ([]Typed[T], error) {

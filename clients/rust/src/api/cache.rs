@@ -6,12 +6,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
-use super::cache_callback::{CacheChange, Callback};
+use super::cache_callback::{CacheChange, Callback, Validator};
 use super::request::awaitable;
 use super::{Change, ChangeKind, Client, Entry, Error, FieldTest, Result, ResultStream};
 use crate::raw::Failure;
@@ -27,7 +28,12 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub fn cache(&self, prefix: impl Into<String>) -> OpenCache {
-        let limits = Limits { prefix: prefix.into(), max_keys: 100_000, max_bytes: 64 << 20 };
+        let limits = Limits {
+            prefix: prefix.into(),
+            max_keys: 100_000,
+            max_bytes: 64 << 20,
+            validator: None,
+        };
         OpenCache {
             client: self.clone(),
             filter: Vec::new(),
@@ -70,6 +76,17 @@ impl OpenCache {
         self
     }
 
+    /// Ignores each value that [`Entry::json_strict`] cannot read as a `T`, and passes the error to
+    /// `on_invalid`. The key keeps its last valid entry, if it had one.
+    pub fn validate<T: Serialize + DeserializeOwned + PartialEq>(
+        mut self,
+        on_invalid: impl Fn(Error) + Send + Sync + 'static,
+    ) -> Self {
+        let is_valid = move |entry: &Entry| entry.json_strict::<T>().map_err(&on_invalid).is_ok();
+        self.limits.validator = Some(Validator(Arc::new(is_valid)));
+        self
+    }
+
     /// Limits the wait for the initial state. The default is the client's timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -87,6 +104,7 @@ impl OpenCache {
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let flags = client
     ///     .cache("flags/")
+    ///     .validate::<bool>(|error| eprintln!("ignoring a flag: {error}"))
     ///     .on_change(|_cache, change| {
     ///         if let Some(entry) = &change.current {
     ///             println!("{} is {}", change.key, entry.json::<bool>()?);
@@ -118,7 +136,7 @@ impl OpenCache {
         let watch = filter.into_iter().fold(watch, super::watch::Watch::filter);
         let load = async {
             let mut changes = watch.await?;
-            Ok::<_, Error>((Contents::load(&mut changes, &limits).await?, changes))
+            Ok::<_, Error>((Contents::load(&mut changes, &limits, |_| None).await?, changes))
         };
         let (contents, mut changes) = timeout(limit, load).await.map_err(|_| {
             Error::timed_out(format!("the cache of {prefix:?} did not load within {limit:?}"))
@@ -226,6 +244,18 @@ struct Limits {
     prefix: String,
     max_keys: usize,
     max_bytes: usize,
+    validator: Option<Validator>,
+}
+
+impl Limits {
+    /// Returns the key of `change` if it has an invalid value. Runs the application's code, so the
+    /// caller must hold no lock.
+    fn rejected_key<'a>(&self, change: &'a ChangeKind) -> Result<Option<&'a str>> {
+        let (ChangeKind::Put(entry), Some(validator)) = (change, &self.validator) else {
+            return Ok(None);
+        };
+        Ok((!validator.accepts(entry)?).then(|| entry.key()))
+    }
 }
 
 struct Contents {
@@ -235,11 +265,25 @@ struct Contents {
 }
 
 impl Contents {
-    /// Collects a complete state.
-    async fn load(changes: &mut ResultStream<Change>, limits: &Limits) -> Result<Self> {
+    /// Collects a complete state. `last_valid` returns the entry that replaces an invalid one.
+    async fn load(
+        changes: &mut ResultStream<Change>,
+        limits: &Limits,
+        last_valid: impl Fn(&str) -> Option<Entry>,
+    ) -> Result<Self> {
         let mut contents = Self { entries: BTreeMap::new(), bytes: 0, progress: Instant::now() };
         loop {
             let change = changes.try_next().await?.ok_or_else(closed)?.kind;
+            let change = match limits.rejected_key(&change)? {
+                None => change,
+                Some(key) => {
+                    match last_valid(key).filter(|_| !contents.entries.contains_key(key)) {
+                        Some(entry) => ChangeKind::Put(entry),
+                        None => continue,
+                    }
+                }
+            };
+
             let is_complete = change == ChangeKind::Progress;
             contents.apply(change, limits)?;
             if is_complete {
@@ -296,7 +340,13 @@ impl Updater {
         loop {
             match changes.try_next().await?.ok_or_else(closed)?.kind {
                 // Readers see the old state until the new state is complete.
-                ChangeKind::Reset => self.replace(Contents::load(changes, &self.limits).await?)?,
+                ChangeKind::Reset => {
+                    let last_valid = |key: &str| {
+                        self.state.read().as_ref().ok()?.entries.get(key).map(|it| Entry::clone(it))
+                    };
+                    self.replace(Contents::load(changes, &self.limits, last_valid).await?)?;
+                }
+                change if self.limits.rejected_key(&change)?.is_some() => {}
                 change => {
                     let applied =
                         self.update(|contents| contents.apply(change, &self.limits))??;
@@ -368,9 +418,9 @@ mod tests {
                 sender.try_send(change).expect("the channel has capacity");
             }
         };
-        let limits = Limits { prefix: String::new(), max_keys: 2, max_bytes: 2 };
+        let limits = Limits { prefix: String::new(), max_keys: 2, max_bytes: 2, validator: None };
         send(false, "a", "1");
-        let state = Arc::new(RwLock::new(Contents::load(&mut changes, &limits).await));
+        let state = Arc::new(RwLock::new(Contents::load(&mut changes, &limits, |_| None).await));
 
         let client = crate::ClientBuilder::isolated("node.example:1").build().expect("valid");
         let shared = Arc::new(Shared {

@@ -1,4 +1,4 @@
-//! The change callback of a prefix cache.
+//! The callbacks of a prefix cache.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -73,5 +73,29 @@ impl Callback {
 impl fmt::Debug for Callback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Callback").finish_non_exhaustive()
+    }
+}
+
+/// The check of [`validate`](crate::builders::OpenCache::validate), which returns whether an entry is
+/// valid, and reports it otherwise.
+#[derive(Clone)]
+pub(super) struct Validator(pub(super) Arc<dyn Fn(&Entry) -> bool + Send + Sync>);
+
+impl Validator {
+    /// Converts a panic of the application's code into the cache's final error.
+    pub(super) fn accepts(&self, entry: &Entry) -> Result<bool> {
+        catch_unwind(AssertUnwindSafe(|| self.0(entry))).map_err(|_| {
+            let message = format!(
+                "the cache's validation panicked for {:?}; fix the cause and open a new cache",
+                entry.key()
+            );
+            Error::new(Code::Unknown, "CALLBACK_FAILED", message)
+        })
+    }
+}
+
+impl fmt::Debug for Validator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Validator").finish_non_exhaustive()
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use super::{Error, Result};
+use super::{Error, Result, projection};
 use crate::proto::working::v1 as pb;
 use crate::proto::working::v1::item::Content;
 
@@ -53,6 +53,10 @@ impl Entry {
     /// Deserializes the document, or fails with [`Decode`](crate::ErrorKind::Decode).
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         match &self.0.content {
+            Some(Content::Value(text)) if projection::is_mismatch::<T>(text) => Err(Error::decode(
+                self.key(),
+                "it is a projection from `fields`, so the type would only have defaults; rename its fields to the JSON Pointers",
+            )),
             Some(Content::Value(text)) => {
                 serde_json::from_str(text).map_err(|cause| Error::decode(self.key(), cause))
             }

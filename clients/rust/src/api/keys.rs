@@ -113,6 +113,13 @@ impl Put {
         self.if_version(0)
     }
 
+    /// Fails with [`KeyNotFound`](crate::ErrorKind::KeyNotFound) if the key does not exist. Without
+    /// it, a late put with [`Self::keep_ttl`] recreates a deleted key without a TTL.
+    pub fn if_exists(mut self) -> Self {
+        self.message.if_exists = true;
+        self
+    }
+
     async fn send(self) -> Result<u64> {
         Ok(self.call.client()?.send_put(self.message).await?.version)
     }

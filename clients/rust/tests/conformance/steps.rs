@@ -20,7 +20,7 @@ pub(crate) async fn run(client: &Client, step: &mut Fields) -> Result<Value> {
                 Some(raw) => client.put_raw(step.text("key"), raw),
                 None => client.put_text(step.text("key"), step.text("value")),
             };
-            let put = with!(step, put; ttl, keep_ttl: bool, lease: u64);
+            let put = with!(step, put; ttl, keep_ttl: bool, lease: u64, if_exists: bool);
             json!({"version": with!(step, put; if_version: u64, request_id: String).await?})
         }
         "get" => {

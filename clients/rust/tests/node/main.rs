@@ -10,6 +10,7 @@ mod mistakes;
 mod node;
 mod proxy;
 mod quotas;
+mod round_trip;
 mod streams;
 mod test_server;
 mod transact;

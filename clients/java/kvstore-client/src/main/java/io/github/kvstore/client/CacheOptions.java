@@ -1,23 +1,34 @@
 package io.github.kvstore.client;
 
+import java.lang.reflect.Type;
 import java.util.Objects;
+import java.util.function.Consumer;
 
 /** Immutable options for a {@link PrefixCache}. */
 public final class CacheOptions {
   private static final CacheOptions DEFAULTS =
-      new CacheOptions(100_000, 64L << 20, WatchOptions.all().withState().withProgress(), null);
+      new CacheOptions(
+          100_000, 64L << 20, WatchOptions.all().withState().withProgress(), null, null);
 
   final long maxKeys;
   final long maxBytes;
   final WatchOptions watch;
   final PrefixCacheListener listener; // null if unset
+  final Validation validation; // null if unset
+
+  record Validation(Type type, Consumer<DecodingException> onInvalid) {}
 
   private CacheOptions(
-      long maxKeys, long maxBytes, WatchOptions watch, PrefixCacheListener listener) {
+      long maxKeys,
+      long maxBytes,
+      WatchOptions watch,
+      PrefixCacheListener listener,
+      Validation validation) {
     this.maxKeys = maxKeys;
     this.maxBytes = maxBytes;
     this.watch = watch;
     this.listener = listener;
+    this.validation = validation;
   }
 
   /** Returns the defaults: no filter, and at most 100,000 keys and 64 MiB. */
@@ -27,21 +38,36 @@ public final class CacheOptions {
 
   /** Sets the number of keys above which the cache fails. */
   public CacheOptions withMaxKeys(int maxKeys) {
-    return new CacheOptions(Checks.limit("maxKeys", maxKeys), maxBytes, watch, listener);
+    return new CacheOptions(
+        Checks.limit("maxKeys", maxKeys), maxBytes, watch, listener, validation);
   }
 
   /** Sets the total size of keys and values above which the cache fails. */
   public CacheOptions withMaxBytes(long maxBytes) {
-    return new CacheOptions(maxKeys, Checks.limit("maxBytes", maxBytes), watch, listener);
+    return new CacheOptions(
+        maxKeys, Checks.limit("maxBytes", maxBytes), watch, listener, validation);
   }
 
   /** Adds tests that a document must pass to be cached. */
   public CacheOptions withFilter(FieldTest... tests) {
-    return new CacheOptions(maxKeys, maxBytes, watch.withFilter(tests), listener);
+    return new CacheOptions(maxKeys, maxBytes, watch.withFilter(tests), listener, validation);
   }
 
   /** Sets the listener that runs after each change of the cache. */
   public CacheOptions withOnChange(PrefixCacheListener listener) {
-    return new CacheOptions(maxKeys, maxBytes, watch, Objects.requireNonNull(listener, "listener"));
+    return new CacheOptions(
+        maxKeys, maxBytes, watch, Objects.requireNonNull(listener, "listener"), validation);
+  }
+
+  /**
+   * Ignores each value that {@link Entry#strictValue} cannot decode as this type, and passes the
+   * exception to {@code onInvalid}, on the client's executor. The key keeps its last valid entry,
+   * if it had one.
+   */
+  public CacheOptions withValidation(Type type, Consumer<DecodingException> onInvalid) {
+    var checked =
+        new Validation(
+            Objects.requireNonNull(type, "type"), Objects.requireNonNull(onInvalid, "onInvalid"));
+    return new CacheOptions(maxKeys, maxBytes, watch, listener, checked);
   }
 }

@@ -82,6 +82,7 @@ final class Calls {
     request
         .setKey(Checks.key(key))
         .setKeepTtl(options.keepTtl)
+        .setIfExists(options.ifExists)
         .setRequestId(Checks.requestId(options.requestId));
     if (options.ttl != 0) {
       request.setTtl(options.ttl);

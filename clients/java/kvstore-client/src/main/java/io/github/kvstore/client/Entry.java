@@ -79,9 +79,27 @@ public final class Entry {
   /** Decodes the JSON value into a generic type, such as that of a Jackson type reference. */
   @SuppressWarnings({"unchecked", "TypeParameterUnusedInFormals"})
   public <T> T value(Type type) {
+    return (T) decode(type, /* strict= */ false);
+  }
+
+  /**
+   * Like {@link #value(Class)}, but also throws if the type would drop a member, change a number or
+   * a JSON type, or generate a default that differs on each read.
+   */
+  public <T> T strictValue(Class<T> type) {
+    return strictValue((Type) type);
+  }
+
+  /** Like {@link #strictValue(Class)}, for a generic type. */
+  @SuppressWarnings({"unchecked", "TypeParameterUnusedInFormals"})
+  public <T> T strictValue(Type type) {
+    return (T) decode(type, /* strict= */ true);
+  }
+
+  private Object decode(Type type, boolean strict) {
     String text = text();
     try {
-      return (T) json.codec().decode(text, type);
+      return strict ? json.decodeStrictly(text, type) : json.decodeValue(text, type);
     } catch (IOException | RuntimeException e) {
       throw undecodable("is not a valid " + type.getTypeName() + ": " + e.getMessage(), e);
     }

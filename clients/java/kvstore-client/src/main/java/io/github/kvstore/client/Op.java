@@ -147,6 +147,12 @@ public final class Op {
 
   private static PutOperation putOperation(String key, PutOptions options) {
     rejectCallOptions(options.ifVersion, options.requestId, options.comment);
+    if (options.ifExists) {
+      throw Errors.invalid(
+          "INVALID_OPTION",
+          "an operation in a transaction takes no condition; use Condition.exists");
+    }
+
     var put = PutOperation.newBuilder().setKey(Checks.key(key)).setKeepTtl(options.keepTtl);
     if (options.ttl != 0) {
       put.setTtl(options.ttl);

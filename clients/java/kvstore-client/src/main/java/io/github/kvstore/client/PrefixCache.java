@@ -7,11 +7,13 @@ import io.grpc.SynchronizationContext;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.HashSet;
 import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
@@ -27,7 +29,8 @@ import java.util.function.Function;
  * CacheOptions}, or after a non-retryable error, every read throws that error.
  *
  * <p>Documents are decoded on each read, so callers never share a mutable object, and a document of
- * the wrong type fails only the reads that include it.
+ * the wrong type fails only the reads that include it. With {@link CacheOptions#withValidation},
+ * the cache ignores such a document instead.
  *
  * @param <T> the type of the documents, or {@link Entry}
  */
@@ -48,6 +51,7 @@ public final class PrefixCache<T> implements AutoCloseable {
   private final Function<Entry, T> decoder;
   private final WatchStream source;
   private Contents latest = new Contents(); // differs from visible while a state is loading
+  private Set<Entry> invalid = Set.of(); // among the changes that are being applied
   private volatile Contents visible; // null after a failure
   private volatile RuntimeException failure;
   private volatile long progressNanos;
@@ -151,7 +155,34 @@ public final class PrefixCache<T> implements AutoCloseable {
 
   /** Bypasses the client's executor, so that only its own listener can make the cache stale. */
   private void follow() {
-    continueAfter(source.next(), changes -> applyAll(changes.iterator()));
+    continueAfter(source.next(), options.validation == null ? this::applyAll : this::validateAll);
+  }
+
+  /** Validates on the client's executor, because the codec and the callback may block. */
+  private void validateAll(List<Change> changes) {
+    continueAfter(
+        CompletableFuture.supplyAsync(() -> invalidEntries(changes), transport.executor()),
+        entries -> {
+          invalid = entries;
+          applyAll(changes);
+        });
+  }
+
+  private Set<Entry> invalidEntries(List<Change> changes) {
+    Set<Entry> entries = new HashSet<>();
+    for (Entry entry : changes.stream().flatMap(change -> change.entry().stream()).toList()) {
+      try {
+        entry.strictValue(options.validation.type());
+      } catch (DecodingException e) {
+        entries.add(entry);
+        call(entry.key(), () -> options.validation.onInvalid().accept(e));
+      }
+    }
+    return entries;
+  }
+
+  private void applyAll(List<Change> changes) {
+    applyAll(changes.iterator());
   }
 
   private <R> void continueAfter(CompletableFuture<R> future, Consumer<R> action) {
@@ -188,7 +219,7 @@ public final class PrefixCache<T> implements AutoCloseable {
     Entry previous = latest.entries.get(change.key());
 
     switch (change.kind()) {
-      case PUT -> store(change.entry().orElseThrow());
+      case PUT -> lastValid(change.entry().orElseThrow(), previous).ifPresent(this::store);
       case DELETED, EXPIRED, UNMATCHED ->
           latest.bytes -= sizeOf(latest.entries.remove(change.key()));
       case RESET -> latest = new Contents();
@@ -212,6 +243,16 @@ public final class PrefixCache<T> implements AutoCloseable {
     return differ(previous, current) ? () -> notifyOf(change.key(), previous, current) : null;
   }
 
+  private Optional<Entry> lastValid(Entry entry, Entry previous) {
+    if (!invalid.contains(entry)) {
+      return Optional.of(entry);
+    }
+
+    // After a reset, the last valid entry is still in the visible state.
+    return Optional.ofNullable(previous)
+        .or(() -> Optional.ofNullable(visible).map(old -> old.entries.get(entry.key())));
+  }
+
   private static boolean differ(Entry previous, Entry current) {
     return previous == null ? current != null : (current == null || !previous.isSameWrite(current));
   }
@@ -232,12 +273,20 @@ public final class PrefixCache<T> implements AutoCloseable {
   }
 
   private void notifyOf(String key, Entry previous, Entry current) {
+    call(
+        key,
+        () ->
+            options.listener.onChange(
+                key, Optional.ofNullable(previous), Optional.ofNullable(current)));
+  }
+
+  private void call(String key, Runnable listener) {
     if (closed || transport.isClosed()) {
       return;
     }
 
     try {
-      options.listener.onChange(key, Optional.ofNullable(previous), Optional.ofNullable(current));
+      listener.run();
     } catch (Throwable e) {
       String message =
           "the cache of \"%s\" stopped, because its listener failed on \"%s\"; open a new cache"

@@ -5,12 +5,14 @@ import java.util.Optional;
 
 /** Immutable options for a put. */
 public final class PutOptions {
-  private static final PutOptions DEFAULTS = new PutOptions(0, false, null, null, null, null);
+  private static final PutOptions DEFAULTS =
+      new PutOptions(0, false, null, null, false, null, null);
 
   final int ttl; // 0 if unset
   final boolean keepTtl;
   final Long lease; // null if unset
   final ExpectedVersion ifVersion; // null if unset
+  final boolean ifExists;
   final String requestId; // null if unset
   final String comment; // null if unset
 
@@ -19,12 +21,14 @@ public final class PutOptions {
       boolean keepTtl,
       Long lease,
       ExpectedVersion ifVersion,
+      boolean ifExists,
       String requestId,
       String comment) {
     this.ttl = ttl;
     this.keepTtl = keepTtl;
     this.lease = lease;
     this.ifVersion = ifVersion;
+    this.ifExists = ifExists;
     this.requestId = requestId;
     this.comment = comment;
   }
@@ -56,17 +60,18 @@ public final class PutOptions {
 
   /** Sets the time to live, which is rounded up to whole seconds. */
   public PutOptions withTtl(Duration ttl) {
-    return new PutOptions(Checks.ttlSeconds(ttl), keepTtl, lease, ifVersion, requestId, comment);
+    return new PutOptions(
+        Checks.ttlSeconds(ttl), keepTtl, lease, ifVersion, ifExists, requestId, comment);
   }
 
   /** Keeps the key's current TTL or lease. Cannot be combined with a new TTL or lease. */
   public PutOptions withKeepTtl() {
-    return new PutOptions(ttl, true, lease, ifVersion, requestId, comment);
+    return new PutOptions(ttl, true, lease, ifVersion, ifExists, requestId, comment);
   }
 
   /** Attaches the key to a lease. Cannot be combined with a TTL. */
   public PutOptions withLease(long lease) {
-    return new PutOptions(ttl, keepTtl, lease, ifVersion, requestId, comment);
+    return new PutOptions(ttl, keepTtl, lease, ifVersion, ifExists, requestId, comment);
   }
 
   /**
@@ -74,7 +79,8 @@ public final class PutOptions {
    * the call fails with {@link VersionMismatchException}.
    */
   public PutOptions withIfVersion(long version) {
-    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(version), requestId, comment);
+    return new PutOptions(
+        ttl, keepTtl, lease, ExpectedVersion.of(version), ifExists, requestId, comment);
   }
 
   /**
@@ -82,7 +88,16 @@ public final class PutOptions {
    * entry's version, or still missing.
    */
   public PutOptions withIfUnchanged(Optional<Entry> entry) {
-    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(entry), requestId, comment);
+    return new PutOptions(
+        ttl, keepTtl, lease, ExpectedVersion.of(entry), ifExists, requestId, comment);
+  }
+
+  /**
+   * Writes only if the key exists. Otherwise the call fails with {@link KeyNotFoundException}.
+   * Without it, a late put with {@link #withKeepTtl} recreates a deleted key without a TTL.
+   */
+  public PutOptions withIfExists() {
+    return new PutOptions(ttl, keepTtl, lease, ifVersion, true, requestId, comment);
   }
 
   /**
@@ -90,7 +105,8 @@ public final class PutOptions {
    * covers any of its keys.
    */
   public PutOptions withComment(String comment) {
-    return new PutOptions(ttl, keepTtl, lease, ifVersion, requestId, Checks.comment(comment));
+    return new PutOptions(
+        ttl, keepTtl, lease, ifVersion, ifExists, requestId, Checks.comment(comment));
   }
 
   /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
@@ -100,8 +116,14 @@ public final class PutOptions {
         keepTtl,
         lease,
         ifVersion,
+        ifExists,
         Checks.text("INVALID_REQUEST_ID", "the request id", requestId),
         comment);
+  }
+
+  /** Returns the defaults with {@link #withIfExists} applied. */
+  public static PutOptions ifExists() {
+    return DEFAULTS.withIfExists();
   }
 
   /** Returns options that write only if the key does not exist. */

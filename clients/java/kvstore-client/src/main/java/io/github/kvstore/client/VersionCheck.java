@@ -38,6 +38,7 @@ final class VersionCheck {
   private static final int HISTORY_VERSION = 6;
   private static final int MULTI_TENANCY_VERSION = 6;
   private static final int PAST_READS_VERSION = 7;
+  private static final int IF_EXISTS_VERSION = 7;
 
   // A node that has just started may briefly report a lower version.
   private static final long MAX_WAIT = TimeUnit.SECONDS.toNanos(3);
@@ -113,6 +114,9 @@ final class VersionCheck {
   private static int requiredVersion(Object request) {
     if (HistoryCalls.needsPastReadsVersion(request)) {
       return PAST_READS_VERSION;
+    }
+    if (request instanceof PutRequest put && put.getIfExists()) {
+      return IF_EXISTS_VERSION;
     }
     if (hasComment(request) || HistoryCalls.isRead(request) || HistoryCalls.isWrite(request)) {
       return HISTORY_VERSION;

@@ -57,6 +57,7 @@ final class Arguments {
     options = step.apply(options, "lease", JsonNode::longValue, PutOptions::withLease);
     options = step.apply(options, "if_version", JsonNode::longValue, PutOptions::withIfVersion);
     options = step.apply(options, "request_id", JsonNode::textValue, PutOptions::withRequestId);
+    options = step.flag("if_exists") ? options.withIfExists() : options;
     return step.flag("keep_ttl") ? options.withKeepTtl() : options;
   }
 
