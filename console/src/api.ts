@@ -97,7 +97,7 @@ const ADVICE: Record<string, string> = {
   NOT_SERVING: "The node is starting or stopping. Wait a moment.",
   OVERLOADED: "The node is overloaded. Wait a moment.",
   CROSS_ORIGIN:
-    "Open this page at the node's own host name, or allow this name in the node's settings.",
+    "Open this page at the node's own address, or allow its origin in kvstore.cors.origins and its host name in kvstore.cors.hosts.",
   NOT_ALLOWED: "Ask an administrator for a role that allows this.",
   BAD_CREDENTIAL: "Log in, then try again.",
   LOGIN_REQUIRED: "Log in, then try again.",

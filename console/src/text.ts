@@ -100,10 +100,25 @@ export function visibleKey(key: string): string {
   return visibleKeyText(keyText(key));
 }
 
+/** The blocks of the scripts that are written from right to left. */
+export const RIGHT_TO_LEFT =
+  /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]/u;
+
+/** The text between the characters that commonly separate the parts of a key. */
+const SEGMENT = /[^/:|.#_,;\\]+/g;
+
+/** Wraps a right-to-left segment in FSI and PDI, because a browser would otherwise reverse the order of adjacent ones. */
+function isolated(segment: string): string {
+  return RIGHT_TO_LEFT.test(segment) ? `\u2068${segment}\u2069` : segment;
+}
+
 /** Like `visibleKey`, for a result of `keyText` that the caller has shortened. */
 export function visibleKeyText(text: string): string {
   const spelled = etcdMode ? escapeUtf8 : escaped;
-  return visible(text).replace(BLANK, spelled).replace(HIDDEN_SPACE, spelled);
+  return visible(text)
+    .replace(BLANK, spelled)
+    .replace(HIDDEN_SPACE, spelled)
+    .replace(SEGMENT, isolated);
 }
 
 const PREVIEW_CHARACTERS = 200;

@@ -41,6 +41,8 @@ export interface Problem {
   readonly todo: string;
   /** The node whose metrics show the problem. */
   readonly node?: string;
+  /** The alarm that reports the problem. */
+  readonly alarm?: Alarm;
 }
 
 export interface Verdict {
@@ -221,11 +223,17 @@ export function judge(cluster: Cluster): Verdict {
 export const COVERED_ALARMS = new Set(["no_leader", "at_risk", "degraded", "bad_link"]);
 
 /** Formats an alarm as a problem with its remedy. */
-export function alarmProblem({ name, text, remedy, nodes }: Alarm): Problem {
+export function alarmProblem(alarm: Alarm): Problem {
+  const { name, text, remedy, nodes } = alarm;
   const todo = remedy.startsWith("kvstore")
     ? remedy
     : remedy.charAt(0).toUpperCase() + remedy.slice(1);
-  return { id: `alarm ${name} ${text}`, what: `${listed(nodes)}: ${text}.`, todo: `${todo}.` };
+  return {
+    id: `alarm ${name} ${text}`,
+    what: `${listed(nodes)}: ${text}.`,
+    todo: `${todo}.`,
+    alarm,
+  };
 }
 
 /** Adds the alarms that need immediate action. */

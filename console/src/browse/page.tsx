@@ -151,6 +151,7 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
                   filter={filter}
                   ignoreCase={ignoreCase}
                   asTime={asTime}
+                  columns={params.columns}
                   session={session}
                   onChange={refresh}
                 />

@@ -3,9 +3,9 @@
 import { ArrowDown, ArrowUp, ChevronsUpDown } from "lucide";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Item } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { etcdMode, leaseText, plainText } from "../notation.js";
+import { etcdMode, keyText, leaseText, plainText } from "../notation.js";
 import { address } from "../route.js";
-import { bytes, preview, shortSpan, visible, visibleKey } from "../text.js";
+import { bytes, preview, RIGHT_TO_LEFT, shortSpan, visible, visibleKey } from "../text.js";
 import { Badge, type Head, Icon, Table } from "../ui/index.js";
 import { extract, formatPath, parsePath } from "./fields.js";
 import { parseTest } from "./filter.js";
@@ -133,7 +133,9 @@ function Row({
     [item, params.columns.join("\n"), params.where.join("\n"), JSON.stringify(params.sort)],
   );
   const characters = Array.from(visibleKey(name));
-  const tail = characters.length > KEY.whole ? characters.splice(-KEY.tail).join("") : "";
+  // The two parts are laid out from left to right, which would scramble a right-to-left segment.
+  const isSplit = characters.length > KEY.whole && !RIGHT_TO_LEFT.test(keyText(name));
+  const tail = isSplit ? characters.splice(-KEY.tail).join("") : "";
   return (
     <tr ref={row} class={changed ? "browse-changed" : undefined}>
       <th scope="row">

@@ -144,19 +144,15 @@ export function DraftEditor({
   );
   const tools = (
     <>
-      {etcdMode ? (
-        <label class="check">
-          <input
-            type="checkbox"
-            checked={plain}
-            disabled={readOnly}
-            onChange={() => draft.setPlain(!plain)}
-          />
-          Plain text
-        </label>
-      ) : (
-        plain && <small>Plain text</small>
-      )}
+      <label class="check" title="Stores any text, such as YAML. Filters and indexes ignore it.">
+        <input
+          type="checkbox"
+          checked={plain}
+          disabled={readOnly}
+          onChange={() => draft.setPlain(!plain)}
+        />
+        Plain text
+      </label>
       {!plain && jsonTools}
     </>
   );

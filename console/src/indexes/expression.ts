@@ -47,3 +47,15 @@ export function apiExpression(expression: Expression): string {
 export function cliExpression(expression: Expression): string {
   return wrapped(formatPath(expression.path).replace(/^-[^.]*/, '"$&"'), expression);
 }
+
+/** Parses a list of plain fields, without duplicates. Returns `undefined` if the text is invalid. */
+export function parsePaths(text: string): Path[] | undefined {
+  const expressions = text.trim() === "" ? [] : parseExpressions(text);
+  if (
+    !expressions ||
+    expressions.some((field) => field.descending || field.collation || field.each)
+  ) {
+    return undefined;
+  }
+  return [...new Map(expressions.map(({ path }) => [pointerOf(path), path])).values()];
+}

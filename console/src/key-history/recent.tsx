@@ -133,6 +133,7 @@ export function Recent({ deletedOnly, catalog, route, session }: RecentProps) {
         <Card>
           <Table
             label={`Newest ${noun}`}
+            class="stacked"
             heads={["Key", "Version", ...VERSION_HEADS, { label: "Actions", hidden: true }]}
           >
             {value.changes.map((change) => (

@@ -94,7 +94,11 @@ export function Timeline({ name, current, policy, route, session }: TimelineProp
         )}
         {value && selected !== undefined && (
           <div class="document-history">
-            <Table label="Versions of the key" heads={["Version", ...VERSION_HEADS]}>
+            <Table
+              class="stacked"
+              label="Versions of the key"
+              heads={["Version", ...VERSION_HEADS]}
+            >
               {value.versions.map((row) => (
                 <tr key={String(row.version)} aria-current={row.version === selected || undefined}>
                   <td>

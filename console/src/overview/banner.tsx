@@ -5,9 +5,11 @@ import { CircleCheck, CircleX, TriangleAlert } from "lucide";
 import type { Alarm } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import type { Since, View } from "../cluster.js";
 import { address } from "../route.js";
+import type { Session } from "../session.js";
 import { timestamp } from "../text.js";
 import { Heading, Icon, Notice } from "../ui/index.js";
 import { alarmProblem, COVERED_ALARMS, type Verdict } from "../verdict.js";
+import { AlarmLink } from "./alarm-link.js";
 
 const LOOKS = {
   well: { tone: "good", icon: CircleCheck },
@@ -15,7 +17,15 @@ const LOOKS = {
   broken: { tone: "bad", icon: CircleX },
 };
 
-export function Banner({ verdict, since }: { verdict: Verdict; since: View["since"] }) {
+export function Banner({
+  verdict,
+  since,
+  session,
+}: {
+  verdict: Verdict;
+  since: View["since"];
+  session: Session;
+}) {
   const { state, sentence, outlook, problems } = verdict;
   const { tone, icon } = LOOKS[state];
   return (
@@ -26,10 +36,11 @@ export function Banner({ verdict, since }: { verdict: Verdict; since: View["sinc
         <p class="muted">{outlook}</p>
         {problems.length > 0 && (
           <ul>
-            {problems.map(({ id, what, todo, node }) => (
+            {problems.map(({ id, what, todo, node, alarm }) => (
               <li key={id}>
                 <strong>{what}</strong> {sinceText(since.get(id))} {todo}{" "}
                 {node && <a href={address("node", { id: node })}>Inspect {node}</a>}
+                {alarm && <AlarmLink alarm={alarm} session={session} />}
               </li>
             ))}
           </ul>
@@ -43,7 +54,7 @@ function sinceText(since: Since | undefined): string {
   return since ? `Since ${since.before ? "before " : ""}${timestamp(since.at)}.` : "";
 }
 
-export function Warnings({ alarms }: { alarms: readonly Alarm[] }) {
+export function Warnings({ alarms, session }: { alarms: readonly Alarm[]; session: Session }) {
   const warnings = alarms
     .filter(({ name, severity }) => severity !== "page" && !COVERED_ALARMS.has(name))
     .map(alarmProblem);
@@ -53,9 +64,9 @@ export function Warnings({ alarms }: { alarms: readonly Alarm[] }) {
   return (
     <Notice tone="warn">
       <h2 class="sr-only">Warnings</h2>
-      {warnings.map(({ id, what, todo }) => (
+      {warnings.map(({ id, what, todo, alarm }) => (
         <p key={id}>
-          <strong>{what}</strong> {todo}
+          <strong>{what}</strong> {todo} {alarm && <AlarmLink alarm={alarm} session={session} />}
         </p>
       ))}
     </Notice>

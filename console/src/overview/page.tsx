@@ -50,10 +50,11 @@ export function OverviewPage({ view, session }: PageProps) {
       ) : (
         <Banner
           verdict={withSlowNodes(withAlarms(verdict, alarms), evidenceOf(outliers))}
+          session={session}
           since={since}
         />
       )}
-      <Warnings alarms={alarms} />
+      <Warnings session={session} alarms={alarms} />
       <SplitCountdown view={view} session={session} />
       <ReshardingCard cluster={cluster} view={view} session={session} />
       <EtcdMode cluster={cluster} />

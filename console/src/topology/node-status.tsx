@@ -6,7 +6,9 @@ import type {
   StatusResponse,
 } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { formatted } from "../metrics/units.js";
+import { AlarmLink } from "../overview/alarm-link.js";
 import { address, go } from "../route.js";
+import type { Session } from "../session.js";
 import { bytes, span } from "../text.js";
 import { Button, Card, Notice, Stat } from "../ui/index.js";
 import { alarmProblem, type Cluster } from "../verdict.js";
@@ -15,8 +17,10 @@ import { replicasByNode, summaryOf } from "./placement.js";
 
 export function Alarms({
   status: { node, alarms, damage, ready, notReadyReason },
+  session,
 }: {
   status: StatusResponse;
+  session: Session;
 }) {
   return (
     <>
@@ -32,7 +36,9 @@ export function Alarms({
             <p>
               <strong>{what}</strong> <code>{alarm.name}</code>
             </p>
-            <p>{todo}</p>
+            <p>
+              {todo} <AlarmLink alarm={{ ...alarm, nodes: [] }} session={session} />
+            </p>
           </Notice>
         );
       })}

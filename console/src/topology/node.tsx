@@ -127,7 +127,7 @@ function NodeDetails({ node, route, cluster, session }: ClusterProps & { node: N
           <strong>Details are {value ? "out of date" : "unavailable"}:</strong> {missing}
         </Notice>
       )}
-      {status && <Alarms status={status} />}
+      {status && <Alarms status={status} session={session} />}
     </>
   );
   if (!value || !status) {

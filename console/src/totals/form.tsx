@@ -6,23 +6,15 @@ import { formatPath, PATH_HELP, parsePath } from "../browse/fields.js";
 import { typeOf } from "../browse/filter.js";
 import type { ControlProps } from "../browse/params.js";
 import { type SampleProps, useSuggestions } from "../browse/suggestions.js";
-import { cliExpression, parseExpressions } from "../indexes/expression.js";
+import { cliExpression, parsePaths } from "../indexes/expression.js";
 import { Button, Field } from "../ui/index.js";
 
 const FIELDS_MAX = 8;
 
-/** Parses a list of plain fields. Returns `undefined` if the text is invalid. */
+/** Returns `undefined` if the text is invalid, or has too many fields. */
 function parseFields(text: string): string[] | undefined {
-  const expressions = text.trim() === "" ? [] : parseExpressions(text);
-  if (
-    !expressions ||
-    expressions.some((field) => field.descending || field.collation || field.each)
-  ) {
-    return undefined;
-  }
-
-  const fields = [...new Set(expressions.map(({ path }) => formatPath(path)))];
-  return fields.length <= FIELDS_MAX ? fields : undefined;
+  const fields = parsePaths(text)?.map(formatPath);
+  return fields && fields.length <= FIELDS_MAX ? fields : undefined;
 }
 
 function listItem(field: string): string {

@@ -1,5 +1,6 @@
 // The totals of the data browser's folder and filter.
 
+import { Download } from "lucide";
 import { useState } from "preact/hooks";
 
 import type { AggregateGroup } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
@@ -10,11 +11,13 @@ import { type ControlProps, collationsOf, type Params, pointersOf } from "../bro
 import { PlanSummary } from "../browse/plan.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import type { SampleProps } from "../browse/suggestions.js";
+import { download } from "../download.js";
 import { fieldName } from "../indexes/definition.js";
 import { useLoaded } from "../load.js";
 import { keyCommand, keyText } from "../notation.js";
 import { quoted, several } from "../text.js";
 import { Button, Card, CliHint, Failure, Notice } from "../ui/index.js";
+import { totalsFile } from "./csv.js";
 import { TotalsForm } from "./form.js";
 import { TotalsTable } from "./table.js";
 import "./totals.css";
@@ -120,7 +123,8 @@ function Computation({ request, admin }: { request: Request; admin: boolean }) {
     async (signal, show) => (stopped ? undefined : compute(request, signal, show)),
     [stopped],
   );
-  const running = !stopped && !failure && !value?.groups;
+  const groups = value?.groups;
+  const running = !stopped && !failure && !groups;
 
   const restart = (): void => {
     setStopped(false);
@@ -132,6 +136,17 @@ function Computation({ request, admin }: { request: Request; admin: boolean }) {
         <span class="grow" role="status">
           {stopped || failure ? "Stopped without a result" : statusOf(request, value)}
         </span>
+        {groups && (
+          <Button
+            small
+            icon={Download}
+            onClick={() =>
+              download(totalsFile(groups, request.groupBy !== undefined), "totals.csv")
+            }
+          >
+            Download CSV
+          </Button>
+        )}
         <Button small onClick={running ? () => setStopped(true) : restart}>
           {running ? "Stop computing" : "Compute again"}
         </Button>
@@ -141,8 +156,8 @@ function Computation({ request, admin }: { request: Request; admin: boolean }) {
           <Failure error={failure} />
         </div>
       )}
-      {value?.groups && value.plan && <PlanSummary plan={value.plan} admin={admin} retry={again} />}
-      {value?.groups && <TotalsTable groups={value.groups} groupBy={request.groupBy} />}
+      {groups && value?.plan && <PlanSummary plan={value.plan} admin={admin} retry={again} />}
+      {groups && <TotalsTable groups={groups} groupBy={request.groupBy} />}
     </>
   );
 }

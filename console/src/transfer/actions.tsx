@@ -15,11 +15,12 @@ type Action = "import" | "export" | "delete";
 
 interface PrefixActionsProps extends Selection {
   readonly session: Session;
+  readonly columns: readonly string[];
   /** Called when a dialog closes after it may have changed keys. */
   readonly onChange: () => void;
 }
 
-export function PrefixActions({ session, onChange, ...selection }: PrefixActionsProps) {
+export function PrefixActions({ session, columns, onChange, ...selection }: PrefixActionsProps) {
   const { prefix } = selection;
   // A dialog keeps the selection with which it was opened, even if the URL changes behind it.
   const [open, setOpen] = useState<(Selection & { action: Action }) | undefined>(undefined);
@@ -62,7 +63,9 @@ export function PrefixActions({ session, onChange, ...selection }: PrefixActions
           onClose={close}
         />
       )}
-      {open?.action === "export" && <ExportDialog selection={open} onClose={close} />}
+      {open?.action === "export" && (
+        <ExportDialog selection={open} columns={columns} onClose={close} />
+      )}
       {open?.action === "delete" && (
         <DeleteDialog selection={open} onChange={markChanged} onClose={close} />
       )}

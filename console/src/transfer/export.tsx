@@ -2,11 +2,17 @@
 
 import { useState } from "preact/hooks";
 import { errorOf, kv } from "../api.js";
+import { PATH_HELP, pointerOf } from "../browse/fields.js";
+import { pointersOf } from "../browse/params.js";
 import { download } from "../download.js";
+import { fieldName } from "../indexes/definition.js";
+import { parsePaths } from "../indexes/expression.js";
 import { useLoaded } from "../load.js";
 import { keyCommand, keyText } from "../notation.js";
-import { bytes, count, several } from "../text.js";
-import { CliHint, Failure, Loading, Notice } from "../ui/index.js";
+import { bytes, count, quoted, several } from "../text.js";
+import { CliHint, Failure, Field, Loading, Notice } from "../ui/index.js";
+import { Input } from "../ui/input.js";
+import { csvBuilder, ndjsonBuilder } from "./builders.js";
 import { BYTES_MAX, KEYS_MAX } from "./limits.js";
 import { cliOptions, countKeys, exportKeys, type Selection } from "./selection.js";
 import { ErrorText, Scope } from "./summary.js";
@@ -14,21 +20,28 @@ import { type Task, TaskDialog } from "./task.js";
 
 const TOO_LARGE = `The console exports at most ${count(KEYS_MAX)} keys and ${bytes(BYTES_MAX)}. Use the command below.`;
 
-function fileName({ prefix, filter }: Selection): string {
+function fileName({ prefix, filter }: Selection, extension: string): string {
   const words = keyText(prefix)
     .slice(0, 60)
     .match(/[\p{L}\p{N}]+/gu) ?? ["kvstore"];
-  return `${words.join("-")}${filter.length > 0 ? "-filtered" : ""}.ndjson`;
+  return `${words.join("-")}${filter.length > 0 ? "-filtered" : ""}.${extension}`;
 }
 
 export function ExportDialog({
   selection,
+  columns,
   onClose,
 }: {
   selection: Selection;
+  /** The table's chosen columns, which are the initial fields of CSV. */
+  columns: readonly string[];
   onClose: () => void;
 }) {
   const [snapshot, setSnapshot] = useState(true);
+  const [format, setFormat] = useState("ndjson");
+  const [fieldsText, setFields] = useState(() => pointersOf(columns).map(fieldName).join(", "));
+  const isCsv = format === "csv";
+  const fields = isCsv ? parsePaths(fieldsText) : [];
   const {
     value: counted,
     failure,
@@ -36,10 +49,12 @@ export function ExportDialog({
   } = useLoaded((signal) => countKeys(kv, selection, signal));
   const total = counted?.total ?? 0;
   const tooMany = counted?.complete === false || total > KEYS_MAX;
-  const name = fileName(selection);
+  const name = fileName(selection, format);
   const words = [
     keyCommand("scan"),
     ...cliOptions(selection),
+    fields?.length && `--fields=${quoted(fields.map(pointerOf).map(fieldName).join(","))}`,
+    isCsv && "--output=csv",
     snapshot && "--consistency=snapshot",
     `>${name}`,
   ];
@@ -47,7 +62,10 @@ export function ExportDialog({
 
   const task: Task = async (signal, progress) => {
     const consistency = snapshot ? "snapshot" : "linearizable";
-    const result = await exportKeys(kv, selection, consistency, signal, progress).catch(errorOf);
+    const builder = isCsv ? csvBuilder(fields ?? []) : ndjsonBuilder();
+    const result = await exportKeys(kv, selection, consistency, signal, progress, builder).catch(
+      errorOf,
+    );
     if (signal.aborted) {
       return (
         <Notice tone="warn">
@@ -87,7 +105,7 @@ export function ExportDialog({
     <TaskDialog
       title={selection.filter.length > 0 ? "Export matching keys" : "Export keys"}
       confirm={total > 0 && !tooMany ? `Export ${several(total, "key")}` : "Export"}
-      ready={total > 0 && !tooMany}
+      ready={total > 0 && !tooMany && fields !== undefined}
       total={total}
       task={task}
       onClose={onClose}
@@ -96,6 +114,21 @@ export function ExportDialog({
       {!counted && !failure && <Loading label="Counting keys" />}
       {counted && (
         <Scope {...selection} keys={`${counted.complete ? "" : "More than "}${count(total)}`} />
+      )}
+      <Field label="Format">
+        <select value={format} onChange={({ currentTarget }) => setFormat(currentTarget.value)}>
+          <option value="ndjson">NDJSON, an exact copy</option>
+          <option value="csv">CSV, for spreadsheets</option>
+        </select>
+      </Field>
+      {isCsv && (
+        <Input
+          label="Fields"
+          hint="Such as name, address.city. Leave this empty for all top-level members."
+          error={!fields && PATH_HELP}
+          value={fieldsText}
+          onChange={setFields}
+        />
       )}
       <div class="field">
         <label class="check">

@@ -7,7 +7,7 @@ import type { Entry } from "../api.js";
 import { isJson } from "../browse/fields.js";
 import { compacted, members, syntaxError, tokens } from "../json.js";
 
-const FIELDS = ["key", "value", "text", "raw", "ttl", "version", "lease"];
+const FIELDS = ["key", "value", "text", "raw", "rawText", "ttl", "version", "lease"];
 const TTL_MAX = 2 ** 32 - 1;
 const EXCERPT_CHARACTERS = 80;
 const LONE_SURROGATE = /\p{Surrogate}/u;
@@ -100,7 +100,15 @@ function reconcile(value: string | undefined, text: string): string {
 }
 
 function contentOf(fields: Fields): ParsedEntry["content"] {
-  const [text, raw] = [stringField(fields, "text"), stringField(fields, "raw")];
+  const text = stringField(fields, "text");
+  const rawText = stringField(fields, "rawText");
+  const raw =
+    rawText === undefined
+      ? stringField(fields, "raw")
+      : base64Encode(new TextEncoder().encode(rawText));
+  if (rawText !== undefined && stringField(fields, "raw") !== undefined) {
+    throw new InvalidEntry('"rawText" cannot be combined with "raw".');
+  }
   // The REST API writes the version as a string, and the document as JSON text in a string.
   const fromRest = fields.get("version")?.startsWith('"');
   const unset = fields.get("value") === "null" && (fromRest || raw !== undefined);

@@ -92,7 +92,7 @@ function unexpected(rest: string, state: State, isFirst: boolean): string {
     return `${found} JSON has no comments.`;
   }
   return isFirst && state === "top" && /^.*[,;\t|]/.test(rest)
-    ? `${found} To import CSV, use kvstore batch --key COLUMN.`
+    ? `${found} To import CSV, use kvstore batch --key COLUMN, or --from kvstore-csv for an export.`
     : found;
 }
 

@@ -10,8 +10,8 @@ import type { Collation } from "../browse/params.js";
 import { fieldName } from "../indexes/definition.js";
 import { keyText } from "../notation.js";
 import { quoted } from "../text.js";
-import { formatEntry } from "./format.js";
-import { BYTES_MAX, KEYS_MAX, TIMEOUT_MS, utf8Length } from "./limits.js";
+import { ndjsonBuilder } from "./builders.js";
+import { BYTES_MAX, KEYS_MAX, TIMEOUT_MS } from "./limits.js";
 
 const PROGRESS_KEYS = 100;
 
@@ -128,20 +128,18 @@ export async function exportKeys(
   consistency: "snapshot" | "linearizable",
   signal: AbortSignal,
   progress: (keys: number) => void,
+  builder = ndjsonBuilder(),
 ) {
-  const lines: string[] = [];
-  let [leased, size] = [0, 0];
+  let [keys, leased] = [0, 0];
   for await (const entry of entries(client, selection, signal, { consistency })) {
-    const line = `${formatEntry(entry)}\n`;
-    size += utf8Length(line);
-    if (lines.length === KEYS_MAX || size > BYTES_MAX) {
+    if (keys === KEYS_MAX || builder.add(entry) > BYTES_MAX) {
       return "too large" as const;
     }
     leased += entry.lease === undefined ? 0 : 1;
-    if (lines.push(line) % PROGRESS_KEYS === 0) {
-      progress(lines.length);
+    if (++keys % PROGRESS_KEYS === 0) {
+      progress(keys);
     }
   }
   signal.throwIfAborted();
-  return { file: new Blob(lines, { type: "application/x-ndjson" }), keys: lines.length, leased };
+  return { file: builder.file(), keys, leased };
 }
