@@ -114,9 +114,12 @@ fn mask(value: &mut Value) {
                 counts.retain(|name, _| !NEW_OPERATIONS.contains(&name.as_str()));
             }
 
-            // The lists of a write's allowed fields have gained `comment`.
+            // The lists of a write's allowed fields have gained `comment` and `ifExists`.
             if let Some(Value::String(message)) = members.get_mut("message") {
-                *message = message.replace(", comment", "").replace("are comment, ", "are ");
+                for field in ["comment", "ifExists"] {
+                    *message = message.replace(&format!(", {field}"), "");
+                    *message = message.replace(&format!("are {field}, "), "are ");
+                }
             }
 
             for (name, member) in members {
