@@ -40,7 +40,9 @@ async fn unary_updates_keep_what_they_do_not_change() {
 
 #[tokio::test]
 async fn errors_name_the_operation_and_the_pointer_and_change_nothing() {
-    let bench = Bench::new(FakeCluster::new(SHARDS));
+    let cluster = FakeCluster::new(SHARDS);
+    cluster.change(|ring| ring.cluster_version = 7);
+    let bench = Bench::new(cluster);
     post(&bench, PUT, json!({"key": "k", "value": r#"{"a":"x"}"#})).await;
     post(&bench, PUT, json!({"key": "raw", "raw": "AA=="})).await;
     let before = read(&bench, "k").await;
