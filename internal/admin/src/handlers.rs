@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use tonic::Request;
 
-use super::{AdminApi, CLUSTER, backups, changes, users};
+use super::{AdminApi, CLUSTER, backups, changes, settings, users};
 use crate::access::Caller;
 use crate::access::Permission::Admin;
 use crate::access::{Grant, Permission};
@@ -95,8 +95,8 @@ impl<'a> Handler<'a> {
         let change = validate::settings_change(request)?;
         self.admin.check_schedule(&self.caller, change.backups).await?;
 
-        let before = self.admin.cluster().settings().ok();
-        let settings = self.admin.cluster().change_settings(change).await?;
+        let before = settings::current(self.admin.cluster()).ok();
+        let settings = settings::change(self.admin.cluster(), change).await?;
         describe_change(changes::of_fields(before.as_ref(), &settings));
         Ok(UpdateClusterSettingsResponse { settings: Some(settings) })
     }

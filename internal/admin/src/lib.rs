@@ -39,6 +39,7 @@ mod pending_split;
 pub mod prelude;
 mod routes;
 mod service;
+mod settings;
 mod table;
 
 use std::path::PathBuf;

@@ -8,7 +8,7 @@ use crate::api::admin::member::Member;
 use crate::api::call::Call;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
-use crate::cluster::{Capability, ClusterState, NodeName};
+use crate::cluster::{Capability, ClusterState, ClusterStateLeaderZonesExt as _, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
@@ -161,6 +161,7 @@ fn describe_health(member: &Member, node: &Node, state: &ClusterState) -> GetClu
     let mut response = GetClusterHealthResponse::default();
     response.nodes = state.members.keys().map(describe).collect();
     response.etcd_mode = state.is_etcd_mode();
+    response.leader_zones = state.leader_zones().iter().map(|zone| zone.0.clone()).collect();
     response.shards = state.current_groups().layout.shards;
     if let Some(reason) = state.split_cancellation().filter(|_| !state.is_splitting()) {
         reason.clone_into(&mut response.split_cancellation);

@@ -4,7 +4,7 @@ use tonic::{Request, Response, Streaming};
 
 use super::handlers::Handler;
 use super::table::admin_services;
-use super::{AdminApi, backups, maintenance, reject};
+use super::{AdminApi, backups, maintenance, reject, settings};
 use crate::access::Permission;
 use crate::api::admin::{data_rpcs, load};
 use crate::api::call;
@@ -30,7 +30,7 @@ admin_services! {
             ListShards list_shards(ListShardsRequest) -> ListShardsResponse
                 |admin, _, granted| admin.shards(granted).await;
             GetClusterSettings get_cluster_settings(GetClusterSettingsRequest) -> GetClusterSettingsResponse
-                |admin, _, _| Ok(pb::GetClusterSettingsResponse { settings: Some(admin.cluster().settings()?) });
+                |admin, _, _| Ok(pb::GetClusterSettingsResponse { settings: Some(settings::current(admin.cluster())?) });
             GetCheck get_check(GetCheckRequest) -> GetCheckResponse
                 |admin, request, _| {
                     let node = validate::node("node", request.node)?;

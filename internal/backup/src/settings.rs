@@ -46,7 +46,7 @@ impl SavedSettings {
     /// Reads the current settings of a cluster.
     pub async fn of_cluster(client: &Client) -> Result<Self, Failure> {
         let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
-        let mut saved = Self::from(settings.unwrap_or_default());
+        let mut saved = Self::from(ClusterSettings::from(settings.unwrap_or_default()));
 
         if saved.every_seconds > 0 {
             let continuous = continuous_status(client).await?.settings;

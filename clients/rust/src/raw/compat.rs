@@ -72,7 +72,9 @@ impl Client {
     }
 }
 
-fn transcode<Target: Message + Default>(source: &impl Message) -> Result<Target, Failure> {
+pub(super) fn transcode<Target: Message + Default>(
+    source: &impl Message,
+) -> Result<Target, Failure> {
     Target::decode(&source.encode_to_vec()[..]).map_err(|cause| {
         let message = format!("the message type does not belong to this call: {cause}");
         Failure::new(Code::InvalidArgument, "INVALID_REQUEST", message, false)

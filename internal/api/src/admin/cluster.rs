@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
+use kvstore_internal_net::compat::proto::admin::{ClusterSettings, UpdateClusterSettingsRequest};
 
 use super::member::Member;
 use crate::access::Document;
 use crate::cluster::{BackupPlan, Feature, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
-    ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest,
-    SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
+    GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest, SplitClusterResponse,
+    StartCheckResponse,
 };
 use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::ready;
+use kvstore_internal_net::compat::proto::admin as released;
 use parking_lot::Mutex;
 
 use crate::access::Document;
@@ -93,6 +94,19 @@ impl Member {
 
 #[easy_ext::ext(MemberExt)]
 pub impl Member {
+    /// Like [`ClusterAdmin::settings`], with the leader zones.
+    fn cluster_settings(&self) -> Result<ClusterSettings> {
+        self.state().map(|state| settings::describe(&state))
+    }
+
+    /// Like [`ClusterAdmin::change_settings`], with the leader zones.
+    fn change_cluster_settings(
+        &self,
+        change: UpdateClusterSettingsRequest,
+    ) -> ClusterFuture<ClusterSettings> {
+        self.propose(move |state| settings::update(state, &change))
+    }
+
     fn lag_surveyor(&self) -> &LagSurveyor {
         &self.lag
     }
@@ -254,15 +268,16 @@ impl ClusterAdmin for Member {
         self.propose(move |state| state.renew(&name))
     }
 
-    fn settings(&self) -> Result<ClusterSettings> {
-        self.state().map(|state| settings::describe(&state))
+    fn settings(&self) -> Result<released::ClusterSettings> {
+        self.cluster_settings().map(ClusterSettings::into_released)
     }
 
     fn change_settings(
         &self,
-        change: UpdateClusterSettingsRequest,
-    ) -> ClusterFuture<ClusterSettings> {
-        self.propose(move |state| settings::update(state, &change))
+        change: released::UpdateClusterSettingsRequest,
+    ) -> ClusterFuture<released::ClusterSettings> {
+        let changed = self.change_cluster_settings(change.into());
+        Box::pin(async move { Ok(changed.await?.into_released()) })
     }
 
     fn check_feature(&self, feature: Feature) -> Result<()> {

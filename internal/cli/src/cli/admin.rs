@@ -311,6 +311,7 @@ fn show_status(
             "writable": status.writable,
             "cordoned": own.cordoned,
             "degradation": own.degradation,
+            "leaderZones": health.leader_zones,
             "etcdMode": health.etcd_mode,
             "etcdUrl": own.etcd_url,
             "splitCancellation": health.split_cancellation,
@@ -355,6 +356,9 @@ fn show_status(
     }
     if own.cordoned {
         rows.push(pair("cordoned", "yes"));
+    }
+    if !health.leader_zones.is_empty() {
+        rows.push(pair("leader zones", health.leader_zones.join(", ")));
     }
     if !health.split_cancellation.is_empty() {
         rows.push(pair("split cancelled", &health.split_cancellation));

@@ -11,9 +11,9 @@ use super::{check, cordon, links, pending_split, recover, split};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
     AddNodeRequest, ClusterSettings, DrainNodeRequest, FinishUpgradeRequest,
-    GetClusterSettingsRequest, ListNodesRequest, ListShardsRequest, MoveLeaderRequest, Node,
-    RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard, ShardChange,
-    UncordonNodeRequest, UpdateClusterSettingsRequest,
+    GetClusterSettingsResponse, LeaderZones, ListNodesRequest, ListShardsRequest,
+    MoveLeaderRequest, Node, RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard,
+    ShardChange, UncordonNodeRequest, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
 };
 use crate::proto::v1::StatsRequest;
 
@@ -363,6 +363,10 @@ pub(super) enum ClusterCommand {
         /// If true, only `kvstore cluster upgrade --now` raises the cluster version
         #[arg(long, value_name = "BOOL")]
         upgrade_by_hand: Option<bool>,
+        /// The zones for leaders, best first, such as east,west; '' spreads them over all zones.
+        /// Changing the order moves the leaders within seconds
+        #[arg(long, value_name = "ZONES", value_parser = leader_zones)]
+        leader_zones: Option<LeaderZones>,
         #[command(flatten)]
         look: InspectArgs,
     },
@@ -401,13 +405,21 @@ impl ClusterCommand {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::Upgrade { now, look } => super::block_on(upgrade(&look, now, output)),
-            Self::Settings { replication_factor, replace_after, moves, upgrade_by_hand, look } => {
+            Self::Settings {
+                replication_factor,
+                replace_after,
+                moves,
+                upgrade_by_hand,
+                leader_zones,
+                look,
+            } => {
                 let change = UpdateClusterSettingsRequest {
                     replication_factor,
                     replace_after_seconds: replace_after,
                     moves_max: moves,
                     upgrade_by_hand,
                     backups: None,
+                    leader_zones,
                 };
                 super::block_on(settings(change, &look, output))
             }
@@ -418,6 +430,19 @@ impl ClusterCommand {
     }
 }
 
+/// Parses a comma-separated list of zones.
+fn leader_zones(text: &str) -> Result<LeaderZones, String> {
+    let mut list = LeaderZones::default();
+    if !text.trim().is_empty() {
+        list.zones = text.split(',').map(|zone| zone.trim().to_owned()).collect();
+    }
+
+    if list.zones.iter().any(String::is_empty) {
+        return Err("a zone's name is empty; write the list as east,west".to_owned());
+    }
+    Ok(list)
+}
+
 async fn settings(
     change: UpdateClusterSettingsRequest,
     look: &InspectArgs,
@@ -426,9 +451,11 @@ async fn settings(
     let client = look.connection.client();
     let may_schedule_split = change.replication_factor.is_some();
     let settings = if change == UpdateClusterSettingsRequest::default() {
-        client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings
+        client.get_cluster_settings_message::<GetClusterSettingsResponse>().await?.settings
     } else {
-        client.update_cluster_settings(change).await?.settings
+        let update =
+            client.update_cluster_settings_message::<UpdateClusterSettingsResponse>(&change);
+        update.await?.settings
     };
     show_settings(look, &settings.unwrap_or_default(), output)?;
 
@@ -489,12 +516,14 @@ fn show_settings(
         upgrade_by_hand,
         ..
     } = settings;
+    let leader_zones = settings.leader_zones.clone().unwrap_or_default().zones;
     if look.form.is_json() {
         return output.json(&json!({
             "replicationFactor": replication_factor,
             "replaceAfterSeconds": replace_after_seconds,
             "movesMax": moves_max,
             "upgradeByHand": upgrade_by_hand,
+            "leaderZones": leader_zones,
         }));
     }
 
@@ -502,11 +531,14 @@ fn show_settings(
         0 => "never".to_owned(),
         seconds => age(f64::from(seconds)),
     };
+    let leader_zones =
+        if leader_zones.is_empty() { "any".to_owned() } else { leader_zones.join(", ") };
     output.table(&[
         pair("replication factor", replication_factor.to_string()),
         pair("replace after", replace_after),
         pair("moves at a time", moves_max.to_string()),
         pair("upgrade by hand", upgrade_by_hand.to_string()),
+        pair("leader zones", leader_zones),
     ])
 }
 

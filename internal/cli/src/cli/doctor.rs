@@ -205,7 +205,10 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
             let remedy = "run doctor again when all nodes are up";
             findings.push(Finding::warn("zones_unchecked", &[], text, remedy));
         }
-        findings.extend(zones::check(&nodes, &listed.unwrap_or_default().shards));
+
+        let shards = listed.unwrap_or_default().shards;
+        findings.extend(zones::check(&nodes, &shards));
+        findings.extend(zones::check_leader_zone(&health.leader_zones, &nodes, &shards));
     }
     Ok(Diagnosis { findings, answered, health })
 }

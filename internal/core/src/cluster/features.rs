@@ -134,6 +134,8 @@ pub enum Capability {
     Pipelining,
     /// Puts with `if_exists`, a field that older nodes would ignore.
     ExistenceConditions,
+    /// An order of the zones in which groups have their leaders.
+    LeaderZones,
 }
 
 impl Capability {
@@ -194,7 +196,8 @@ impl Capability {
             Self::ConsistentHistory
             | Self::QuotaBalances
             | Self::Pipelining
-            | Self::ExistenceConditions => 7,
+            | Self::ExistenceConditions
+            | Self::LeaderZones => 7,
         }
     }
 
@@ -256,6 +259,7 @@ impl Capability {
             Self::QuotaBalances => "transactions that free a full tenant",
             Self::Pipelining => "pipelined calls",
             Self::ExistenceConditions => "puts with if_exists",
+            Self::LeaderZones => "leader zones",
         }
     }
 }

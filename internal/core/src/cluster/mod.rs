@@ -75,7 +75,9 @@ pub use self::state::{
     Shard, TransitionError, UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
 };
 pub use self::state::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
-pub use self::state::{ClusterStateHistoryExt, ClusterStateQuotasExt, HistoryLimits};
+pub use self::state::{
+    ClusterStateHistoryExt, ClusterStateLeaderZonesExt, ClusterStateQuotasExt, HistoryLimits,
+};
 pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;
 

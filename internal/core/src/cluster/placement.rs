@@ -79,7 +79,7 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::NodeName;
-use super::members::{Load, Members, Spread, Weight};
+use super::members::{Load, Members, Spread, Weight, Zone};
 use super::ring::{Ring, shard_positions};
 use crate::types::ShardId;
 
@@ -135,6 +135,29 @@ impl Placement {
         let name = |node: &usize| names[*node].clone();
         let shards = shards.iter().map(|nodes| nodes.iter().map(name).collect()).collect();
         Self { epoch: Epoch(self.epoch.0 + 1), topology, shards }
+    }
+
+    /// Sorts each shard's nodes by the `rank` of their zones, lowest first, and balances the leaders
+    /// among the nodes of the lowest rank.
+    pub(super) fn order_by_zone(&mut self, rank: impl Fn(Option<&Zone>) -> u32) {
+        let members = &self.topology.members;
+        let names: Vec<&NodeName> = members.keys().collect();
+        let index_of = |node: &NodeName| names.binary_search(&node).expect("a node is a member");
+        let rank_of = |node: &NodeName| rank(members[node].zone.as_ref());
+
+        let mut candidates: Vec<Vec<usize>> = Vec::new();
+        for nodes in &mut self.shards {
+            nodes.sort_by_key(rank_of);
+            let best = nodes.iter().take_while(|node| rank_of(node) == rank_of(&nodes[0]));
+            candidates.push(best.map(index_of).collect());
+        }
+
+        leaders::balance(&mut candidates, names.len());
+        for (nodes, best) in self.shards.iter_mut().zip(candidates) {
+            for (node, index) in nodes.iter_mut().zip(best) {
+                node.clone_from(names[index]);
+            }
+        }
     }
 
     /// Returns the nodes of `shard`, in order of leader preference.

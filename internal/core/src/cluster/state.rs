@@ -61,6 +61,7 @@ mod etcd_members;
 mod etcd_mode;
 mod indexes;
 mod key_history;
+mod leader_zones;
 mod meta_voters;
 mod moves;
 mod node_memory;
@@ -88,6 +89,7 @@ pub use self::continuous_backup::ContinuousBackup;
 pub use self::etcd_members::{EtcdMembers, automatic_factor};
 use self::etcd_mode::EtcdMode;
 pub use self::key_history::{ClusterStateHistoryExt, HistoryLimits};
+pub use self::leader_zones::ClusterStateLeaderZonesExt;
 pub use self::node_memory::NodeMemory;
 pub use self::quotas::ClusterStateQuotasExt;
 pub use self::resharding::ClusterStateReshardingExt;
@@ -174,6 +176,9 @@ pub struct ClusterState {
     /// The members in maintenance mode. Empty below cluster version 4.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     cordons: BTreeSet<NodeName>,
+    /// The zones for leaders, best first. Empty below cluster version 7.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    leader_zones: Vec<Zone>,
     /// The last consistency check of each group. Empty below cluster version 3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     checks: BTreeMap<u32, CheckRecord>,
@@ -398,6 +403,7 @@ impl ClusterState {
             continuous_backup: None,
             replacements: BTreeMap::new(),
             cordons: BTreeSet::new(),
+            leader_zones: Vec::new(),
             checks: BTreeMap::new(),
             key_groups: None,
             configured_shards: None,
@@ -577,13 +583,7 @@ impl ClusterState {
             virtual_nodes_per_node: self.settings.virtual_nodes_per_node,
         };
         if topology != self.placement.topology {
-            if let Some(whole) = &mut self.whole {
-                whole.placement = whole.placement.next(topology.clone());
-            }
-            if let Some(next) = &mut self.resharding.next {
-                next.placement = next.placement.next(topology.clone());
-            }
-            self.placement = self.placement.next(topology);
+            self.place_on(&topology);
         }
     }
 

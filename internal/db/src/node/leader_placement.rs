@@ -5,7 +5,8 @@
 //!   better leader.
 //! * **Balancing.** Any other node transfers one shard at a time to the shard's preferred leader,
 //!   provided that the preferred leader is fit to lead, has a stable link and has caught up. A new
-//!   leader serves no request until it has applied its whole log.
+//!   leader serves no request until it has applied its whole log. Otherwise, and for the meta
+//!   group, the node looks for such a voter in a better leader zone than its own.
 
 use std::collections::BTreeMap;
 use std::mem::replace;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Node;
 use super::leader_transfer::transfer;
-use crate::cluster::ClusterState;
+use crate::cluster::{ClusterState, ClusterStateLeaderZonesExt as _};
 use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::types::{GroupId, NodeName, next_heartbeat, spawn};
@@ -51,7 +52,7 @@ pub(super) enum Fitness {
     Unable,
 }
 
-/// A local leader of a shard that prefers another node.
+/// A local leader of a group that prefers another node.
 struct MisplacedLeader {
     /// When this was noticed, or when the last transfer was attempted.
     since: Instant,
@@ -122,7 +123,7 @@ impl Node {
         }
     }
 
-    /// Transfers the shards that this node leads to their preferred leaders.
+    /// Transfers the groups that this node leads to their preferred leaders.
     pub(super) async fn balance_leaders(self: Arc<Self>) {
         let mut misplaced = BTreeMap::<GroupId, MisplacedLeader>::new();
         loop {
@@ -130,14 +131,13 @@ impl Node {
             let Some(state) = self.meta.state() else { continue };
 
             misplaced.retain(|group, _| self.replica(*group).is_some());
-            for replica in self.replicas() {
+            for replica in self.replicas.load_full().values() {
                 let group = replica.group();
-                let preferred = state.preferred_leader(ShardId(group.0));
-                let preferred = preferred.filter(|it| *it != self.name() && replica.is_leader());
-                let Some(preferred) = preferred else {
+                let successors = self.preferred_successors(&state, replica);
+                if successors.is_empty() {
                     misplaced.remove(&group);
                     continue;
-                };
+                }
 
                 // A lagging or rebuilt replica is copied from the leader, which may have been chosen
                 // because the preferred leader is corrupt.
@@ -150,16 +150,38 @@ impl Node {
                 let new = || MisplacedLeader { since: Instant::now(), applied_index: 0 };
                 let leader = misplaced.entry(group).or_insert_with(new);
                 let applied_earlier = replace(&mut leader.applied_index, replica.applied_index());
-                if leader.since.elapsed() >= MOVE_AFTER
-                    && self.fitness(&state, preferred) == Fitness::Fit
-                    && self.has_stable_link(preferred)
-                    && replica.applied_index_on(preferred).await >= Some(applied_earlier)
-                {
-                    self.transfer_if_prompt(&replica, preferred).await;
-                    leader.since = Instant::now();
+                if leader.since.elapsed() < MOVE_AFTER {
+                    continue;
+                }
+
+                for successor in &successors {
+                    if self.fitness(&state, successor) == Fitness::Fit
+                        && self.has_stable_link(successor)
+                        && replica.applied_index_on(successor).await >= Some(applied_earlier)
+                    {
+                        self.transfer_if_prompt(replica, successor).await;
+                        leader.since = Instant::now();
+                        break;
+                    }
                 }
             }
         }
+    }
+
+    /// Returns the nodes that should lead instead of `replica`, best first: the preferred leader,
+    /// and then the voters in better leader zones. Empty unless `replica` leads.
+    fn preferred_successors(&self, state: &ClusterState, replica: &Replica) -> Vec<NodeName> {
+        let preferred = state.preferred_leader(ShardId(replica.group().0));
+        if !replica.is_leader() || preferred == Some(self.name()) {
+            return Vec::new();
+        }
+
+        let own_rank = state.zone_rank(self.name());
+        let is_better =
+            |node: &NodeName| state.zone_rank(node) < own_rank && Some(node) != preferred;
+        let mut better: Vec<_> = replica.voter_nodes().into_iter().filter(is_better).collect();
+        better.sort_by_key(|node| placement_position(state, replica.group(), node));
+        preferred.cloned().into_iter().chain(better).collect()
     }
 
     pub(super) fn fitness(&self, state: &ClusterState, node: &NodeName) -> Fitness {
@@ -208,11 +230,13 @@ impl Node {
     }
 }
 
-/// Returns the position of `node` in the placement of `group`, or `u32::MAX` if it has none.
+/// Returns the position of `node` in the placement of `group`, or `u32::MAX` if it has none. The
+/// meta group has no placement, so its nodes have the positions of their leader zones.
 pub(super) fn placement_position(state: &ClusterState, group: GroupId, node: &NodeName) -> u32 {
-    let placement = match group {
-        GroupId::META => &[],
-        GroupId(shard) => state.planned(ShardId(shard)),
-    };
+    if group == GroupId::META {
+        return state.zone_rank(node);
+    }
+
+    let placement = state.planned(ShardId(group.0));
     (0..).zip(placement).find(|(_, it)| *it == node).map_or(u32::MAX, |(position, _)| position)
 }

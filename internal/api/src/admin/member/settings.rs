@@ -1,7 +1,12 @@
 //! Converts the cluster-wide settings between the API and the cluster state.
 
-use crate::cluster::{ClusterState, EtcdMembers as _, RetentionPolicy, TransitionError};
-use crate::proto::admin::{BackupSchedule, ClusterSettings, UpdateClusterSettingsRequest};
+use crate::cluster::{
+    ClusterState, ClusterStateLeaderZonesExt as _, EtcdMembers as _, RetentionPolicy,
+    TransitionError, Zone,
+};
+use crate::proto::admin::{
+    BackupSchedule, ClusterSettings, LeaderZones, UpdateClusterSettingsRequest,
+};
 
 /// Applies the settings that are set in `change`, and returns the resulting settings.
 pub(super) fn update(
@@ -24,6 +29,9 @@ pub(super) fn update(
     }
     state.set(settings)?;
 
+    if let Some(list) = &change.leader_zones {
+        state.set_leader_zones(list.zones.iter().cloned().map(Zone).collect())?;
+    }
     if let Some(backups) = &change.backups {
         let keep = RetentionPolicy {
             last: backups.keep_last,
@@ -45,11 +53,15 @@ pub(super) fn describe(state: &ClusterState) -> ClusterSettings {
         keep_daily: backups.keep.daily,
         keep_weekly: backups.keep.weekly,
     });
+    let mut leader_zones = LeaderZones::default();
+    leader_zones.zones = state.leader_zones().iter().map(|zone| zone.0.clone()).collect();
+
     ClusterSettings {
         replication_factor: settings.replication_factor,
         replace_after_seconds: u32::try_from(settings.replace_after_seconds).unwrap_or(u32::MAX),
         moves_max: settings.moves_max,
         upgrade_by_hand: settings.upgrade_by_hand,
         backups,
+        leader_zones: Some(leader_zones).filter(|list| !list.zones.is_empty()),
     }
 }

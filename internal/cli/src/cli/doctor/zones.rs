@@ -1,4 +1,5 @@
-//! Finds the zones whose loss would leave the meta group or a shard without a quorum.
+//! Finds the zones whose loss would leave the meta group or a shard without a quorum, and the
+//! shards that cannot have a leader in the first leader zone.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,24 @@ pub(super) fn check(nodes: &[Node], shards: &[Shard]) -> Vec<Finding> {
     findings
 }
 
+/// Returns a finding if some shards have no voter in the first of the `leader_zones`.
+pub(super) fn check_leader_zone(
+    leader_zones: &[String],
+    nodes: &[Node],
+    shards: &[Shard],
+) -> Option<Finding> {
+    let zone = leader_zones.first()?;
+    let is_inside = |voter: &String| nodes.iter().any(|it| it.id == *voter && it.zone == *zone);
+    let affected = shards.iter().filter(|shard| !shard.voters.iter().any(is_inside)).count();
+
+    let text = format!(
+        "{affected} of {} shards have no voter in the first leader zone, {zone}, so they are led from other zones",
+        shards.len()
+    );
+    let remedy = "add a node in that zone, raise the replication factor, or change the order with kvstore cluster settings --leader-zones";
+    (affected > 0).then(|| Finding::warn("leader_zone", &[], text, remedy))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,6 +76,23 @@ mod tests {
         let voters = shard_voters.iter().map(|node| (*node).to_owned()).collect();
         let findings = check(&nodes.collect::<Vec<_>>(), &[Shard { voters, ..Shard::default() }]);
         findings.into_iter().map(|finding| finding.text).collect()
+    }
+
+    #[test]
+    fn shard_without_a_voter_in_the_first_leader_zone_is_reported() {
+        let nodes = [("n1", "a"), ("n2", "b")].map(|(id, zone)| Node {
+            id: id.to_owned(),
+            zone: zone.to_owned(),
+            ..Node::default()
+        });
+        let shards = [Shard { voters: vec!["n1".to_owned()], ..Shard::default() }];
+        let check = |zones: &[&str]| {
+            let zones: Vec<_> = zones.iter().map(ToString::to_string).collect();
+            check_leader_zone(&zones, &nodes, &shards).map(|finding| finding.text)
+        };
+
+        assert_eq!([check(&[]), check(&["a", "b"])], [None, None]);
+        assert!(check(&["b", "a"]).expect("a finding").starts_with("1 of 1 shards have no voter"));
     }
 
     #[test]

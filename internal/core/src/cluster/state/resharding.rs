@@ -390,7 +390,7 @@ impl ClusterState {
             ));
         }
 
-        let placement = Placement::first(layout.shards, self.placement.topology.clone());
+        let placement = self.first_placement(layout.shards);
         let shards = self.create_replicas(&placement);
         self.resharding.last_generation = generation;
         self.resharding.next = Some(NextLayout {

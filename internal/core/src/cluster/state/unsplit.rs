@@ -32,7 +32,7 @@ impl ClusterState {
         let mut state = Self::empty(founders, shards, settings);
         state.update_placement();
 
-        let placement = Placement::first(1, state.placement.topology.clone());
+        let placement = state.first_placement(1);
         let shard = state.create_replicas(&placement).remove(0);
         state.whole = Some(UnsplitShard { shard, placement, is_splitting: false, attempt: 0 });
         state.update_format();
@@ -66,7 +66,7 @@ impl ClusterState {
     }
 
     fn reset_placement(&mut self, shards: u32) {
-        let placement = Placement::first(shards, self.placement.topology.clone());
+        let placement = self.first_placement(shards);
         self.placement = Placement { epoch: Epoch(self.placement.epoch.0 + 1), ..placement };
     }
 }

@@ -2174,7 +2174,9 @@ type ClusterSettings struct {
 	// automatically once all nodes support a newer version and have been up for an hour.
 	UpgradeByHand bool `protobuf:"varint,4,opt,name=upgrade_by_hand,json=upgradeByHand,proto3" json:"upgrade_by_hand,omitempty"`
 	// The backup schedule. Absent if scheduled backups are disabled.
-	Backups       *BackupSchedule `protobuf:"bytes,5,opt,name=backups,proto3" json:"backups,omitempty"`
+	Backups *BackupSchedule `protobuf:"bytes,5,opt,name=backups,proto3" json:"backups,omitempty"`
+	// The zones in which groups have their leaders. Absent if leaders are spread over all zones.
+	LeaderZones   *LeaderZones `protobuf:"bytes,6,opt,name=leader_zones,json=leaderZones,proto3" json:"leader_zones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2244,6 +2246,60 @@ func (x *ClusterSettings) GetBackups() *BackupSchedule {
 	return nil
 }
 
+func (x *ClusterSettings) GetLeaderZones() *LeaderZones {
+	if x != nil {
+		return x.LeaderZones
+	}
+	return nil
+}
+
+// An order of zones. Each group's leader is a healthy voter in the first zone that has one, and
+// unlisted zones come last. Needs cluster version 7.
+type LeaderZones struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Values of `kvstore.node.zone`, best first.
+	Zones         []string `protobuf:"bytes,1,rep,name=zones,proto3" json:"zones,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaderZones) Reset() {
+	*x = LeaderZones{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaderZones) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaderZones) ProtoMessage() {}
+
+func (x *LeaderZones) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaderZones.ProtoReflect.Descriptor instead.
+func (*LeaderZones) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *LeaderZones) GetZones() []string {
+	if x != nil {
+		return x.Zones
+	}
+	return nil
+}
+
 // The schedule and retention rules for automatic backups, which are written to the nodes'
 // `kvstore.backup.url`. A backup is kept if any rule keeps it. If no rule is set, all backups are
 // kept.
@@ -2266,7 +2322,7 @@ type BackupSchedule struct {
 
 func (x *BackupSchedule) Reset() {
 	*x = BackupSchedule{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2334,7 @@ func (x *BackupSchedule) String() string {
 func (*BackupSchedule) ProtoMessage() {}
 
 func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[34]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2347,7 @@ func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
 func (*BackupSchedule) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BackupSchedule) GetEverySeconds() uint32 {
@@ -2342,14 +2398,17 @@ type UpdateClusterSettingsRequest struct {
 	UpgradeByHand *bool `protobuf:"varint,4,opt,name=upgrade_by_hand,json=upgradeByHand,proto3,oneof" json:"upgrade_by_hand,omitempty"`
 	// See ClusterSettings. Set `every_seconds` to 0 to disable scheduled backups. Any other schedule
 	// fails with FAILED_PRECONDITION unless all running nodes can use the same `kvstore.backup.url`.
-	Backups       *BackupSchedule `protobuf:"bytes,5,opt,name=backups,proto3,oneof" json:"backups,omitempty"`
+	Backups *BackupSchedule `protobuf:"bytes,5,opt,name=backups,proto3,oneof" json:"backups,omitempty"`
+	// See ClusterSettings. An empty list spreads the leaders again. Fails with FAILED_PRECONDITION if
+	// a zone is repeated or has no node.
+	LeaderZones   *LeaderZones `protobuf:"bytes,6,opt,name=leader_zones,json=leaderZones,proto3,oneof" json:"leader_zones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateClusterSettingsRequest) Reset() {
 	*x = UpdateClusterSettingsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2420,7 @@ func (x *UpdateClusterSettingsRequest) String() string {
 func (*UpdateClusterSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateClusterSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[35]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2433,7 @@ func (x *UpdateClusterSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateClusterSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateClusterSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *UpdateClusterSettingsRequest) GetReplicationFactor() uint32 {
@@ -2412,6 +2471,13 @@ func (x *UpdateClusterSettingsRequest) GetBackups() *BackupSchedule {
 	return nil
 }
 
+func (x *UpdateClusterSettingsRequest) GetLeaderZones() *LeaderZones {
+	if x != nil {
+		return x.LeaderZones
+	}
+	return nil
+}
+
 // Finalizes a rolling upgrade.
 type FinishUpgradeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2421,7 +2487,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2499,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[36]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2512,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 // The upgrade has been finalized.
@@ -2460,7 +2526,7 @@ type FinishUpgradeResponse struct {
 
 func (x *FinishUpgradeResponse) Reset() {
 	*x = FinishUpgradeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2538,7 @@ func (x *FinishUpgradeResponse) String() string {
 func (*FinishUpgradeResponse) ProtoMessage() {}
 
 func (x *FinishUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[37]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2551,7 @@ func (x *FinishUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FinishUpgradeResponse) GetVersion() uint32 {
@@ -2508,7 +2574,7 @@ type KeyGroupRule struct {
 
 func (x *KeyGroupRule) Reset() {
 	*x = KeyGroupRule{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2520,7 +2586,7 @@ func (x *KeyGroupRule) String() string {
 func (*KeyGroupRule) ProtoMessage() {}
 
 func (x *KeyGroupRule) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[38]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2533,7 +2599,7 @@ func (x *KeyGroupRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyGroupRule.ProtoReflect.Descriptor instead.
 func (*KeyGroupRule) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KeyGroupRule) GetDelimiter() string {
@@ -2567,7 +2633,7 @@ type SplitClusterRequest struct {
 
 func (x *SplitClusterRequest) Reset() {
 	*x = SplitClusterRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2645,7 @@ func (x *SplitClusterRequest) String() string {
 func (*SplitClusterRequest) ProtoMessage() {}
 
 func (x *SplitClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[39]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2658,7 @@ func (x *SplitClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitClusterRequest.ProtoReflect.Descriptor instead.
 func (*SplitClusterRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SplitClusterRequest) GetShards() uint32 {
@@ -2633,7 +2699,7 @@ type SplitClusterResponse struct {
 
 func (x *SplitClusterResponse) Reset() {
 	*x = SplitClusterResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +2711,7 @@ func (x *SplitClusterResponse) String() string {
 func (*SplitClusterResponse) ProtoMessage() {}
 
 func (x *SplitClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[40]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +2724,7 @@ func (x *SplitClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitClusterResponse.ProtoReflect.Descriptor instead.
 func (*SplitClusterResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SplitClusterResponse) GetShards() uint32 {
@@ -2700,7 +2766,7 @@ type StartCheckRequest struct {
 
 func (x *StartCheckRequest) Reset() {
 	*x = StartCheckRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2712,7 +2778,7 @@ func (x *StartCheckRequest) String() string {
 func (*StartCheckRequest) ProtoMessage() {}
 
 func (x *StartCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[41]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2725,7 +2791,7 @@ func (x *StartCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCheckRequest.ProtoReflect.Descriptor instead.
 func (*StartCheckRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StartCheckRequest) GetShard() uint32 {
@@ -2748,7 +2814,7 @@ type StartCheckResponse struct {
 
 func (x *StartCheckResponse) Reset() {
 	*x = StartCheckResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2760,7 +2826,7 @@ func (x *StartCheckResponse) String() string {
 func (*StartCheckResponse) ProtoMessage() {}
 
 func (x *StartCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[42]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2773,7 +2839,7 @@ func (x *StartCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartCheckResponse.ProtoReflect.Descriptor instead.
 func (*StartCheckResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StartCheckResponse) GetNode() string {
@@ -2805,7 +2871,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2883,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[43]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2896,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetCheckRequest) GetNode() string {
@@ -2867,7 +2933,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +2945,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[44]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +2958,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetCheckResponse) GetGroups() []*GroupCheck {
@@ -2933,7 +2999,7 @@ type GroupCheck struct {
 
 func (x *GroupCheck) Reset() {
 	*x = GroupCheck{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2945,7 +3011,7 @@ func (x *GroupCheck) String() string {
 func (*GroupCheck) ProtoMessage() {}
 
 func (x *GroupCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[45]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2958,7 +3024,7 @@ func (x *GroupCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCheck.ProtoReflect.Descriptor instead.
 func (*GroupCheck) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GroupCheck) GetShard() uint32 {
@@ -3021,7 +3087,7 @@ type ReplicaCheck struct {
 
 func (x *ReplicaCheck) Reset() {
 	*x = ReplicaCheck{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3033,7 +3099,7 @@ func (x *ReplicaCheck) String() string {
 func (*ReplicaCheck) ProtoMessage() {}
 
 func (x *ReplicaCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[46]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3046,7 +3112,7 @@ func (x *ReplicaCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaCheck.ProtoReflect.Descriptor instead.
 func (*ReplicaCheck) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReplicaCheck) GetNode() string {
@@ -3109,7 +3175,7 @@ type UpdateClusterSettingsResponse struct {
 
 func (x *UpdateClusterSettingsResponse) Reset() {
 	*x = UpdateClusterSettingsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3121,7 +3187,7 @@ func (x *UpdateClusterSettingsResponse) String() string {
 func (*UpdateClusterSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateClusterSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[47]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3134,7 +3200,7 @@ func (x *UpdateClusterSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateClusterSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateClusterSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UpdateClusterSettingsResponse) GetSettings() *ClusterSettings {
@@ -3153,7 +3219,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3165,7 +3231,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[48]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3178,7 +3244,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 // The shards.
@@ -3192,7 +3258,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3204,7 +3270,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[49]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3217,7 +3283,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -3254,7 +3320,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3266,7 +3332,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[50]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3279,7 +3345,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -3369,7 +3435,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3447,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[51]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +3460,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ShardChange) GetFrom() string {
@@ -3452,7 +3518,7 @@ type MoveLeaderRequest struct {
 
 func (x *MoveLeaderRequest) Reset() {
 	*x = MoveLeaderRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +3530,7 @@ func (x *MoveLeaderRequest) String() string {
 func (*MoveLeaderRequest) ProtoMessage() {}
 
 func (x *MoveLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[52]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +3543,7 @@ func (x *MoveLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveLeaderRequest.ProtoReflect.Descriptor instead.
 func (*MoveLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MoveLeaderRequest) GetShard() uint32 {
@@ -3503,7 +3569,7 @@ type MoveLeaderResponse struct {
 
 func (x *MoveLeaderResponse) Reset() {
 	*x = MoveLeaderResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3515,7 +3581,7 @@ func (x *MoveLeaderResponse) String() string {
 func (*MoveLeaderResponse) ProtoMessage() {}
 
 func (x *MoveLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[53]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3528,7 +3594,7 @@ func (x *MoveLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveLeaderResponse.ProtoReflect.Descriptor instead.
 func (*MoveLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 // Requests a compaction.
@@ -3542,7 +3608,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3620,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[54]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3633,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CompactRequest) GetShard() uint32 {
@@ -3588,7 +3654,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3600,7 +3666,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[55]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3613,7 +3679,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CompactResponse) GetShards() uint32 {
@@ -3632,7 +3698,7 @@ type FlushRequest struct {
 
 func (x *FlushRequest) Reset() {
 	*x = FlushRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3644,7 +3710,7 @@ func (x *FlushRequest) String() string {
 func (*FlushRequest) ProtoMessage() {}
 
 func (x *FlushRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[56]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3657,7 +3723,7 @@ func (x *FlushRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlushRequest.ProtoReflect.Descriptor instead.
 func (*FlushRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 // All earlier writes have been flushed to SSTables.
@@ -3669,7 +3735,7 @@ type FlushResponse struct {
 
 func (x *FlushResponse) Reset() {
 	*x = FlushResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3747,7 @@ func (x *FlushResponse) String() string {
 func (*FlushResponse) ProtoMessage() {}
 
 func (x *FlushResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[57]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3760,7 @@ func (x *FlushResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlushResponse.ProtoReflect.Descriptor instead.
 func (*FlushResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 // Requests the effective configuration.
@@ -3706,7 +3772,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3718,7 +3784,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[58]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3731,7 +3797,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 // The configuration.
@@ -3745,7 +3811,7 @@ type GetConfigResponse struct {
 
 func (x *GetConfigResponse) Reset() {
 	*x = GetConfigResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3823,7 @@ func (x *GetConfigResponse) String() string {
 func (*GetConfigResponse) ProtoMessage() {}
 
 func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[59]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3836,7 @@ func (x *GetConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetConfigResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetConfigResponse) GetValues() []*ConfigValue {
@@ -3795,7 +3861,7 @@ type ConfigValue struct {
 
 func (x *ConfigValue) Reset() {
 	*x = ConfigValue{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3807,7 +3873,7 @@ func (x *ConfigValue) String() string {
 func (*ConfigValue) ProtoMessage() {}
 
 func (x *ConfigValue) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[60]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3820,7 +3886,7 @@ func (x *ConfigValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigValue.ProtoReflect.Descriptor instead.
 func (*ConfigValue) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ConfigValue) GetKey() string {
@@ -3856,7 +3922,7 @@ type CreateBackupRequest struct {
 
 func (x *CreateBackupRequest) Reset() {
 	*x = CreateBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3868,7 +3934,7 @@ func (x *CreateBackupRequest) String() string {
 func (*CreateBackupRequest) ProtoMessage() {}
 
 func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[61]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3881,7 +3947,7 @@ func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupRequest.ProtoReflect.Descriptor instead.
 func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateBackupRequest) GetName() string {
@@ -3908,7 +3974,7 @@ type CreateBackupResponse struct {
 
 func (x *CreateBackupResponse) Reset() {
 	*x = CreateBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3920,7 +3986,7 @@ func (x *CreateBackupResponse) String() string {
 func (*CreateBackupResponse) ProtoMessage() {}
 
 func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[62]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3933,7 +3999,7 @@ func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupResponse.ProtoReflect.Descriptor instead.
 func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CreateBackupResponse) GetPath() string {
@@ -3977,7 +4043,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3989,7 +4055,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[63]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4002,7 +4068,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListBackupsRequest) GetLimit() uint32 {
@@ -4049,7 +4115,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4061,7 +4127,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[64]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4074,7 +4140,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListBackupsResponse) GetTarget() string {
@@ -4174,7 +4240,7 @@ type StoredBackup struct {
 
 func (x *StoredBackup) Reset() {
 	*x = StoredBackup{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4186,7 +4252,7 @@ func (x *StoredBackup) String() string {
 func (*StoredBackup) ProtoMessage() {}
 
 func (x *StoredBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[65]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4199,7 +4265,7 @@ func (x *StoredBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBackup.ProtoReflect.Descriptor instead.
 func (*StoredBackup) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StoredBackup) GetName() string {
@@ -4277,7 +4343,7 @@ type RunningBackup struct {
 
 func (x *RunningBackup) Reset() {
 	*x = RunningBackup{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4355,7 @@ func (x *RunningBackup) String() string {
 func (*RunningBackup) ProtoMessage() {}
 
 func (x *RunningBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[66]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4368,7 @@ func (x *RunningBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunningBackup.ProtoReflect.Descriptor instead.
 func (*RunningBackup) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RunningBackup) GetNode() string {
@@ -4357,7 +4423,7 @@ type BackupFailure struct {
 
 func (x *BackupFailure) Reset() {
 	*x = BackupFailure{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4369,7 +4435,7 @@ func (x *BackupFailure) String() string {
 func (*BackupFailure) ProtoMessage() {}
 
 func (x *BackupFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[67]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4382,7 +4448,7 @@ func (x *BackupFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupFailure.ProtoReflect.Descriptor instead.
 func (*BackupFailure) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *BackupFailure) GetMessage() string {
@@ -4422,7 +4488,7 @@ type StartBackupRequest struct {
 
 func (x *StartBackupRequest) Reset() {
 	*x = StartBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4500,7 @@ func (x *StartBackupRequest) String() string {
 func (*StartBackupRequest) ProtoMessage() {}
 
 func (x *StartBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[68]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4513,7 @@ func (x *StartBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartBackupRequest.ProtoReflect.Descriptor instead.
 func (*StartBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 // A backup is running, and continues if the client disconnects.
@@ -4463,7 +4529,7 @@ type StartBackupResponse struct {
 
 func (x *StartBackupResponse) Reset() {
 	*x = StartBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4541,7 @@ func (x *StartBackupResponse) String() string {
 func (*StartBackupResponse) ProtoMessage() {}
 
 func (x *StartBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[69]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4554,7 @@ func (x *StartBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartBackupResponse.ProtoReflect.Descriptor instead.
 func (*StartBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *StartBackupResponse) GetRunning() *RunningBackup {
@@ -4516,7 +4582,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4594,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[70]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4607,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *BeginBackupRequest) GetSupportsKeyGroups() bool {
@@ -4578,7 +4644,7 @@ type BeginBackupResponse struct {
 
 func (x *BeginBackupResponse) Reset() {
 	*x = BeginBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4656,7 @@ func (x *BeginBackupResponse) String() string {
 func (*BeginBackupResponse) ProtoMessage() {}
 
 func (x *BeginBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[71]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,7 +4669,7 @@ func (x *BeginBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupResponse.ProtoReflect.Descriptor instead.
 func (*BeginBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *BeginBackupResponse) GetRun() string {
@@ -4684,7 +4750,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4696,7 +4762,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[72]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4709,7 +4775,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -4770,7 +4836,7 @@ type BackupFile struct {
 
 func (x *BackupFile) Reset() {
 	*x = BackupFile{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4782,7 +4848,7 @@ func (x *BackupFile) String() string {
 func (*BackupFile) ProtoMessage() {}
 
 func (x *BackupFile) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[73]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4795,7 +4861,7 @@ func (x *BackupFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupFile.ProtoReflect.Descriptor instead.
 func (*BackupFile) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *BackupFile) GetName() string {
@@ -4838,7 +4904,7 @@ type ReadBackupRequest struct {
 
 func (x *ReadBackupRequest) Reset() {
 	*x = ReadBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4850,7 +4916,7 @@ func (x *ReadBackupRequest) String() string {
 func (*ReadBackupRequest) ProtoMessage() {}
 
 func (x *ReadBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[74]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4863,7 +4929,7 @@ func (x *ReadBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupRequest.ProtoReflect.Descriptor instead.
 func (*ReadBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReadBackupRequest) GetRun() string {
@@ -4914,7 +4980,7 @@ type ReadBackupResponse struct {
 
 func (x *ReadBackupResponse) Reset() {
 	*x = ReadBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +4992,7 @@ func (x *ReadBackupResponse) String() string {
 func (*ReadBackupResponse) ProtoMessage() {}
 
 func (x *ReadBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[75]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5005,7 @@ func (x *ReadBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupResponse.ProtoReflect.Descriptor instead.
 func (*ReadBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ReadBackupResponse) GetData() []byte {
@@ -4973,7 +5039,7 @@ type VerifyBackupFileRequest struct {
 
 func (x *VerifyBackupFileRequest) Reset() {
 	*x = VerifyBackupFileRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5051,7 @@ func (x *VerifyBackupFileRequest) String() string {
 func (*VerifyBackupFileRequest) ProtoMessage() {}
 
 func (x *VerifyBackupFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[76]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5064,7 @@ func (x *VerifyBackupFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupFileRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupFileRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *VerifyBackupFileRequest) GetRun() string {
@@ -5042,7 +5108,7 @@ type VerifyBackupFileResponse struct {
 
 func (x *VerifyBackupFileResponse) Reset() {
 	*x = VerifyBackupFileResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5120,7 @@ func (x *VerifyBackupFileResponse) String() string {
 func (*VerifyBackupFileResponse) ProtoMessage() {}
 
 func (x *VerifyBackupFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[77]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5133,7 @@ func (x *VerifyBackupFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupFileResponse.ProtoReflect.Descriptor instead.
 func (*VerifyBackupFileResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *VerifyBackupFileResponse) GetCorrupt() bool {
@@ -5097,7 +5163,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5109,7 +5175,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[78]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5122,7 +5188,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *EndBackupRequest) GetRun() string {
@@ -5148,7 +5214,7 @@ type EndBackupResponse struct {
 
 func (x *EndBackupResponse) Reset() {
 	*x = EndBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5160,7 +5226,7 @@ func (x *EndBackupResponse) String() string {
 func (*EndBackupResponse) ProtoMessage() {}
 
 func (x *EndBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[79]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5173,7 +5239,7 @@ func (x *EndBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupResponse.ProtoReflect.Descriptor instead.
 func (*EndBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 // Identifies the backup to restore.
@@ -5189,7 +5255,7 @@ type BeginRestoreRequest struct {
 
 func (x *BeginRestoreRequest) Reset() {
 	*x = BeginRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5201,7 +5267,7 @@ func (x *BeginRestoreRequest) String() string {
 func (*BeginRestoreRequest) ProtoMessage() {}
 
 func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[80]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5214,7 +5280,7 @@ func (x *BeginRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreRequest.ProtoReflect.Descriptor instead.
 func (*BeginRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BeginRestoreRequest) GetFingerprint() uint32 {
@@ -5247,7 +5313,7 @@ type BeginRestoreResponse struct {
 
 func (x *BeginRestoreResponse) Reset() {
 	*x = BeginRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5259,7 +5325,7 @@ func (x *BeginRestoreResponse) String() string {
 func (*BeginRestoreResponse) ProtoMessage() {}
 
 func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[81]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5272,7 +5338,7 @@ func (x *BeginRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRestoreResponse.ProtoReflect.Descriptor instead.
 func (*BeginRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *BeginRestoreResponse) GetRun() uint64 {
@@ -5309,7 +5375,7 @@ type RestoredSlice struct {
 
 func (x *RestoredSlice) Reset() {
 	*x = RestoredSlice{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5321,7 +5387,7 @@ func (x *RestoredSlice) String() string {
 func (*RestoredSlice) ProtoMessage() {}
 
 func (x *RestoredSlice) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[82]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5334,7 +5400,7 @@ func (x *RestoredSlice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoredSlice.ProtoReflect.Descriptor instead.
 func (*RestoredSlice) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RestoredSlice) GetNext() uint64 {
@@ -5371,7 +5437,7 @@ type LoadRowsRequest struct {
 
 func (x *LoadRowsRequest) Reset() {
 	*x = LoadRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5383,7 +5449,7 @@ func (x *LoadRowsRequest) String() string {
 func (*LoadRowsRequest) ProtoMessage() {}
 
 func (x *LoadRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5396,7 +5462,7 @@ func (x *LoadRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *LoadRowsRequest) GetRun() uint64 {
@@ -5451,7 +5517,7 @@ type LoadedLease struct {
 
 func (x *LoadedLease) Reset() {
 	*x = LoadedLease{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5463,7 +5529,7 @@ func (x *LoadedLease) String() string {
 func (*LoadedLease) ProtoMessage() {}
 
 func (x *LoadedLease) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5476,7 +5542,7 @@ func (x *LoadedLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedLease.ProtoReflect.Descriptor instead.
 func (*LoadedLease) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LoadedLease) GetId() uint64 {
@@ -5532,7 +5598,7 @@ type LoadedRow struct {
 
 func (x *LoadedRow) Reset() {
 	*x = LoadedRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5544,7 +5610,7 @@ func (x *LoadedRow) String() string {
 func (*LoadedRow) ProtoMessage() {}
 
 func (x *LoadedRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5557,7 +5623,7 @@ func (x *LoadedRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRow.ProtoReflect.Descriptor instead.
 func (*LoadedRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *LoadedRow) GetKey() string {
@@ -5640,7 +5706,7 @@ type LoadRowsResponse struct {
 
 func (x *LoadRowsResponse) Reset() {
 	*x = LoadRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5652,7 +5718,7 @@ func (x *LoadRowsResponse) String() string {
 func (*LoadRowsResponse) ProtoMessage() {}
 
 func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5665,7 +5731,7 @@ func (x *LoadRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 // A batch of request ids for one slice.
@@ -5686,7 +5752,7 @@ type LoadRequestIdsRequest struct {
 
 func (x *LoadRequestIdsRequest) Reset() {
 	*x = LoadRequestIdsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5698,7 +5764,7 @@ func (x *LoadRequestIdsRequest) String() string {
 func (*LoadRequestIdsRequest) ProtoMessage() {}
 
 func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5711,7 +5777,7 @@ func (x *LoadRequestIdsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *LoadRequestIdsRequest) GetRun() uint64 {
@@ -5757,7 +5823,7 @@ type LoadedRequestId struct {
 
 func (x *LoadedRequestId) Reset() {
 	*x = LoadedRequestId{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5769,7 +5835,7 @@ func (x *LoadedRequestId) String() string {
 func (*LoadedRequestId) ProtoMessage() {}
 
 func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5782,7 +5848,7 @@ func (x *LoadedRequestId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedRequestId.ProtoReflect.Descriptor instead.
 func (*LoadedRequestId) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *LoadedRequestId) GetId() string {
@@ -5815,7 +5881,7 @@ type LoadRequestIdsResponse struct {
 
 func (x *LoadRequestIdsResponse) Reset() {
 	*x = LoadRequestIdsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5827,7 +5893,7 @@ func (x *LoadRequestIdsResponse) String() string {
 func (*LoadRequestIdsResponse) ProtoMessage() {}
 
 func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5840,7 +5906,7 @@ func (x *LoadRequestIdsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequestIdsResponse.ProtoReflect.Descriptor instead.
 func (*LoadRequestIdsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 // Finishes or aborts a restore.
@@ -5859,7 +5925,7 @@ type EndRestoreRequest struct {
 
 func (x *EndRestoreRequest) Reset() {
 	*x = EndRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5871,7 +5937,7 @@ func (x *EndRestoreRequest) String() string {
 func (*EndRestoreRequest) ProtoMessage() {}
 
 func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5884,7 +5950,7 @@ func (x *EndRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreRequest.ProtoReflect.Descriptor instead.
 func (*EndRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *EndRestoreRequest) GetRun() uint64 {
@@ -5917,7 +5983,7 @@ type EndRestoreResponse struct {
 
 func (x *EndRestoreResponse) Reset() {
 	*x = EndRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5929,7 +5995,7 @@ func (x *EndRestoreResponse) String() string {
 func (*EndRestoreResponse) ProtoMessage() {}
 
 func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5942,7 +6008,7 @@ func (x *EndRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndRestoreResponse.ProtoReflect.Descriptor instead.
 func (*EndRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 // The parts of a backup to restore other than keys. Absent parts are left unchanged.
@@ -5963,7 +6029,7 @@ type RestoreMetadataRequest struct {
 
 func (x *RestoreMetadataRequest) Reset() {
 	*x = RestoreMetadataRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5975,7 +6041,7 @@ func (x *RestoreMetadataRequest) String() string {
 func (*RestoreMetadataRequest) ProtoMessage() {}
 
 func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5988,7 +6054,7 @@ func (x *RestoreMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataRequest.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RestoreMetadataRequest) GetAccess() string {
@@ -6030,7 +6096,7 @@ type RestoreMetadataResponse struct {
 
 func (x *RestoreMetadataResponse) Reset() {
 	*x = RestoreMetadataResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6042,7 +6108,7 @@ func (x *RestoreMetadataResponse) String() string {
 func (*RestoreMetadataResponse) ProtoMessage() {}
 
 func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6055,7 +6121,7 @@ func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RestoreMetadataResponse) GetPending() []string {
@@ -6074,7 +6140,7 @@ type ListSlowRequest struct {
 
 func (x *ListSlowRequest) Reset() {
 	*x = ListSlowRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6086,7 +6152,7 @@ func (x *ListSlowRequest) String() string {
 func (*ListSlowRequest) ProtoMessage() {}
 
 func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6099,7 +6165,7 @@ func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 // The slowest calls.
@@ -6115,7 +6181,7 @@ type ListSlowResponse struct {
 
 func (x *ListSlowResponse) Reset() {
 	*x = ListSlowResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6127,7 +6193,7 @@ func (x *ListSlowResponse) String() string {
 func (*ListSlowResponse) ProtoMessage() {}
 
 func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6140,7 +6206,7 @@ func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ListSlowResponse) GetNode() string {
@@ -6183,7 +6249,7 @@ type SlowCall struct {
 
 func (x *SlowCall) Reset() {
 	*x = SlowCall{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6195,7 +6261,7 @@ func (x *SlowCall) String() string {
 func (*SlowCall) ProtoMessage() {}
 
 func (x *SlowCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6208,7 +6274,7 @@ func (x *SlowCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowCall.ProtoReflect.Descriptor instead.
 func (*SlowCall) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *SlowCall) GetOp() string {
@@ -6284,7 +6350,7 @@ type WriteStages struct {
 
 func (x *WriteStages) Reset() {
 	*x = WriteStages{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6296,7 +6362,7 @@ func (x *WriteStages) String() string {
 func (*WriteStages) ProtoMessage() {}
 
 func (x *WriteStages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6309,7 +6375,7 @@ func (x *WriteStages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteStages.ProtoReflect.Descriptor instead.
 func (*WriteStages) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *WriteStages) GetQueueSeconds() float64 {
@@ -6351,7 +6417,7 @@ type EchoRequest struct {
 
 func (x *EchoRequest) Reset() {
 	*x = EchoRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6363,7 +6429,7 @@ func (x *EchoRequest) String() string {
 func (*EchoRequest) ProtoMessage() {}
 
 func (x *EchoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6376,7 +6442,7 @@ func (x *EchoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoRequest.ProtoReflect.Descriptor instead.
 func (*EchoRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *EchoRequest) GetPayload() []byte {
@@ -6397,7 +6463,7 @@ type EchoResponse struct {
 
 func (x *EchoResponse) Reset() {
 	*x = EchoResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6409,7 +6475,7 @@ func (x *EchoResponse) String() string {
 func (*EchoResponse) ProtoMessage() {}
 
 func (x *EchoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6422,7 +6488,7 @@ func (x *EchoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoResponse.ProtoReflect.Descriptor instead.
 func (*EchoResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *EchoResponse) GetPayload() []byte {
@@ -6445,7 +6511,7 @@ type EchoStreamRequest struct {
 
 func (x *EchoStreamRequest) Reset() {
 	*x = EchoStreamRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6457,7 +6523,7 @@ func (x *EchoStreamRequest) String() string {
 func (*EchoStreamRequest) ProtoMessage() {}
 
 func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6470,7 +6536,7 @@ func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamRequest.ProtoReflect.Descriptor instead.
 func (*EchoStreamRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *EchoStreamRequest) GetId() uint64 {
@@ -6500,7 +6566,7 @@ type EchoStreamResponse struct {
 
 func (x *EchoStreamResponse) Reset() {
 	*x = EchoStreamResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6512,7 +6578,7 @@ func (x *EchoStreamResponse) String() string {
 func (*EchoStreamResponse) ProtoMessage() {}
 
 func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6525,7 +6591,7 @@ func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamResponse.ProtoReflect.Descriptor instead.
 func (*EchoStreamResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *EchoStreamResponse) GetId() uint64 {
@@ -6551,7 +6617,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6563,7 +6629,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6576,7 +6642,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 // The client's identity and permissions.
@@ -6603,7 +6669,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6615,7 +6681,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6628,7 +6694,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *WhoAmIResponse) GetUser() string {
@@ -6689,7 +6755,7 @@ type GetAccessRequest struct {
 
 func (x *GetAccessRequest) Reset() {
 	*x = GetAccessRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6701,7 +6767,7 @@ func (x *GetAccessRequest) String() string {
 func (*GetAccessRequest) ProtoMessage() {}
 
 func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6714,7 +6780,7 @@ func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 // Roles, users and tokens.
@@ -6732,7 +6798,7 @@ type GetAccessResponse struct {
 
 func (x *GetAccessResponse) Reset() {
 	*x = GetAccessResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6744,7 +6810,7 @@ func (x *GetAccessResponse) String() string {
 func (*GetAccessResponse) ProtoMessage() {}
 
 func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6757,7 +6823,7 @@ func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
 func (*GetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *GetAccessResponse) GetRoles() []*Role {
@@ -6795,7 +6861,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6807,7 +6873,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6820,7 +6886,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Change) GetBy() string {
@@ -6856,7 +6922,7 @@ type Role struct {
 
 func (x *Role) Reset() {
 	*x = Role{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6868,7 +6934,7 @@ func (x *Role) String() string {
 func (*Role) ProtoMessage() {}
 
 func (x *Role) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6881,7 +6947,7 @@ func (x *Role) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Role.ProtoReflect.Descriptor instead.
 func (*Role) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Role) GetName() string {
@@ -6943,7 +7009,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6955,7 +7021,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6968,7 +7034,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *User) GetName() string {
@@ -7037,7 +7103,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7049,7 +7115,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7062,7 +7128,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Token) GetId() string {
@@ -7110,7 +7176,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7122,7 +7188,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7135,7 +7201,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *SetRoleRequest) GetName() string {
@@ -7177,7 +7243,7 @@ type SetRoleResponse struct {
 
 func (x *SetRoleResponse) Reset() {
 	*x = SetRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7189,7 +7255,7 @@ func (x *SetRoleResponse) String() string {
 func (*SetRoleResponse) ProtoMessage() {}
 
 func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7202,7 +7268,7 @@ func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SetRoleResponse) GetPending() []string {
@@ -7223,7 +7289,7 @@ type DeleteRoleRequest struct {
 
 func (x *DeleteRoleRequest) Reset() {
 	*x = DeleteRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7235,7 +7301,7 @@ func (x *DeleteRoleRequest) String() string {
 func (*DeleteRoleRequest) ProtoMessage() {}
 
 func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7248,7 +7314,7 @@ func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DeleteRoleRequest) GetName() string {
@@ -7271,7 +7337,7 @@ type DeleteRoleResponse struct {
 
 func (x *DeleteRoleResponse) Reset() {
 	*x = DeleteRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7283,7 +7349,7 @@ func (x *DeleteRoleResponse) String() string {
 func (*DeleteRoleResponse) ProtoMessage() {}
 
 func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7296,7 +7362,7 @@ func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *DeleteRoleResponse) GetDeleted() bool {
@@ -7324,7 +7390,7 @@ type Names struct {
 
 func (x *Names) Reset() {
 	*x = Names{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7336,7 +7402,7 @@ func (x *Names) String() string {
 func (*Names) ProtoMessage() {}
 
 func (x *Names) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7349,7 +7415,7 @@ func (x *Names) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Names.ProtoReflect.Descriptor instead.
 func (*Names) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Names) GetNames() []string {
@@ -7385,7 +7451,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7397,7 +7463,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7410,7 +7476,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -7480,7 +7546,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7492,7 +7558,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7505,7 +7571,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SetUserResponse) GetPending() []string {
@@ -7528,7 +7594,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7540,7 +7606,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7553,7 +7619,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -7583,7 +7649,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7595,7 +7661,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7608,7 +7674,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DeleteUserResponse) GetDeleted() bool {
@@ -7641,7 +7707,7 @@ type AddTokenRequest struct {
 
 func (x *AddTokenRequest) Reset() {
 	*x = AddTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7653,7 +7719,7 @@ func (x *AddTokenRequest) String() string {
 func (*AddTokenRequest) ProtoMessage() {}
 
 func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7666,7 +7732,7 @@ func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenRequest.ProtoReflect.Descriptor instead.
 func (*AddTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *AddTokenRequest) GetUser() string {
@@ -7703,7 +7769,7 @@ type AddTokenResponse struct {
 
 func (x *AddTokenResponse) Reset() {
 	*x = AddTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7715,7 +7781,7 @@ func (x *AddTokenResponse) String() string {
 func (*AddTokenResponse) ProtoMessage() {}
 
 func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7728,7 +7794,7 @@ func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenResponse.ProtoReflect.Descriptor instead.
 func (*AddTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *AddTokenResponse) GetId() string {
@@ -7756,7 +7822,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7768,7 +7834,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7781,7 +7847,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -7804,7 +7870,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7816,7 +7882,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7829,7 +7895,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *DeleteTokenResponse) GetDeleted() bool {
@@ -7862,7 +7928,7 @@ type GetClusterHealthRequest struct {
 
 func (x *GetClusterHealthRequest) Reset() {
 	*x = GetClusterHealthRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7874,7 +7940,7 @@ func (x *GetClusterHealthRequest) String() string {
 func (*GetClusterHealthRequest) ProtoMessage() {}
 
 func (x *GetClusterHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7887,7 +7953,7 @@ func (x *GetClusterHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterHealthRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *GetClusterHealthRequest) GetAllLinks() bool {
@@ -7931,14 +7997,16 @@ type GetClusterHealthResponse struct {
 	Recommendation *ShardRecommendation `protobuf:"bytes,7,opt,name=recommendation,proto3" json:"recommendation,omitempty"`
 	// Whether the lag of the voters was checked. False without `check_lag`, and in releases up to
 	// 0.5.0.
-	LagChecked    bool `protobuf:"varint,8,opt,name=lag_checked,json=lagChecked,proto3" json:"lag_checked,omitempty"`
+	LagChecked bool `protobuf:"varint,8,opt,name=lag_checked,json=lagChecked,proto3" json:"lag_checked,omitempty"`
+	// The cluster's leader zones, best first.
+	LeaderZones   []string `protobuf:"bytes,9,rep,name=leader_zones,json=leaderZones,proto3" json:"leader_zones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetClusterHealthResponse) Reset() {
 	*x = GetClusterHealthResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7950,7 +8018,7 @@ func (x *GetClusterHealthResponse) String() string {
 func (*GetClusterHealthResponse) ProtoMessage() {}
 
 func (x *GetClusterHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7963,7 +8031,7 @@ func (x *GetClusterHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterHealthResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterHealthResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *GetClusterHealthResponse) GetNodes() []*NodeHealth {
@@ -8022,6 +8090,13 @@ func (x *GetClusterHealthResponse) GetLagChecked() bool {
 	return false
 }
 
+func (x *GetClusterHealthResponse) GetLeaderZones() []string {
+	if x != nil {
+		return x.LeaderZones
+	}
+	return nil
+}
+
 // A running change of the shard count.
 type Resharding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8047,7 +8122,7 @@ type Resharding struct {
 
 func (x *Resharding) Reset() {
 	*x = Resharding{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8059,7 +8134,7 @@ func (x *Resharding) String() string {
 func (*Resharding) ProtoMessage() {}
 
 func (x *Resharding) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8072,7 +8147,7 @@ func (x *Resharding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resharding.ProtoReflect.Descriptor instead.
 func (*Resharding) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Resharding) GetShards() uint32 {
@@ -8137,7 +8212,7 @@ type ShardRecommendation struct {
 
 func (x *ShardRecommendation) Reset() {
 	*x = ShardRecommendation{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8149,7 +8224,7 @@ func (x *ShardRecommendation) String() string {
 func (*ShardRecommendation) ProtoMessage() {}
 
 func (x *ShardRecommendation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8162,7 +8237,7 @@ func (x *ShardRecommendation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardRecommendation.ProtoReflect.Descriptor instead.
 func (*ShardRecommendation) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ShardRecommendation) GetShards() uint32 {
@@ -8221,7 +8296,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8233,7 +8308,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8246,7 +8321,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *NodeHealth) GetId() string {
@@ -8362,7 +8437,7 @@ type PeerLink struct {
 
 func (x *PeerLink) Reset() {
 	*x = PeerLink{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8374,7 +8449,7 @@ func (x *PeerLink) String() string {
 func (*PeerLink) ProtoMessage() {}
 
 func (x *PeerLink) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8387,7 +8462,7 @@ func (x *PeerLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
 func (*PeerLink) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *PeerLink) GetPeer() string {
@@ -8422,7 +8497,7 @@ type CordonNodeRequest struct {
 
 func (x *CordonNodeRequest) Reset() {
 	*x = CordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8434,7 +8509,7 @@ func (x *CordonNodeRequest) String() string {
 func (*CordonNodeRequest) ProtoMessage() {}
 
 func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8447,7 +8522,7 @@ func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*CordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *CordonNodeRequest) GetId() string {
@@ -8466,7 +8541,7 @@ type CordonNodeResponse struct {
 
 func (x *CordonNodeResponse) Reset() {
 	*x = CordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8478,7 +8553,7 @@ func (x *CordonNodeResponse) String() string {
 func (*CordonNodeResponse) ProtoMessage() {}
 
 func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8491,7 +8566,7 @@ func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*CordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 // Identifies a node to uncordon.
@@ -8505,7 +8580,7 @@ type UncordonNodeRequest struct {
 
 func (x *UncordonNodeRequest) Reset() {
 	*x = UncordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8517,7 +8592,7 @@ func (x *UncordonNodeRequest) String() string {
 func (*UncordonNodeRequest) ProtoMessage() {}
 
 func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8530,7 +8605,7 @@ func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*UncordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *UncordonNodeRequest) GetId() string {
@@ -8549,7 +8624,7 @@ type UncordonNodeResponse struct {
 
 func (x *UncordonNodeResponse) Reset() {
 	*x = UncordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8561,7 +8636,7 @@ func (x *UncordonNodeResponse) String() string {
 func (*UncordonNodeResponse) ProtoMessage() {}
 
 func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8574,7 +8649,7 @@ func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*UncordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 // Cancels the running split.
@@ -8586,7 +8661,7 @@ type CancelSplitRequest struct {
 
 func (x *CancelSplitRequest) Reset() {
 	*x = CancelSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8598,7 +8673,7 @@ func (x *CancelSplitRequest) String() string {
 func (*CancelSplitRequest) ProtoMessage() {}
 
 func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8611,7 +8686,7 @@ func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitRequest.ProtoReflect.Descriptor instead.
 func (*CancelSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 // The cluster keeps its shard count, and no resharding is running.
@@ -8625,7 +8700,7 @@ type CancelSplitResponse struct {
 
 func (x *CancelSplitResponse) Reset() {
 	*x = CancelSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8637,7 +8712,7 @@ func (x *CancelSplitResponse) String() string {
 func (*CancelSplitResponse) ProtoMessage() {}
 
 func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8650,7 +8725,7 @@ func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitResponse.ProtoReflect.Descriptor instead.
 func (*CancelSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *CancelSplitResponse) GetCancelled() bool {
@@ -8676,7 +8751,7 @@ type RevokeLeasesRequest struct {
 
 func (x *RevokeLeasesRequest) Reset() {
 	*x = RevokeLeasesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8688,7 +8763,7 @@ func (x *RevokeLeasesRequest) String() string {
 func (*RevokeLeasesRequest) ProtoMessage() {}
 
 func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8701,7 +8776,7 @@ func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesRequest.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *RevokeLeasesRequest) GetOwner() string {
@@ -8738,7 +8813,7 @@ type RevokeLeasesResponse struct {
 
 func (x *RevokeLeasesResponse) Reset() {
 	*x = RevokeLeasesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8750,7 +8825,7 @@ func (x *RevokeLeasesResponse) String() string {
 func (*RevokeLeasesResponse) ProtoMessage() {}
 
 func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8763,7 +8838,7 @@ func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesResponse.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RevokeLeasesResponse) GetLeases() uint64 {
@@ -8793,7 +8868,7 @@ type ContinuousBackup struct {
 
 func (x *ContinuousBackup) Reset() {
 	*x = ContinuousBackup{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8805,7 +8880,7 @@ func (x *ContinuousBackup) String() string {
 func (*ContinuousBackup) ProtoMessage() {}
 
 func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8818,7 +8893,7 @@ func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
 func (*ContinuousBackup) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *ContinuousBackup) GetRetentionSeconds() uint32 {
@@ -8846,7 +8921,7 @@ type GetContinuousBackupRequest struct {
 
 func (x *GetContinuousBackupRequest) Reset() {
 	*x = GetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8858,7 +8933,7 @@ func (x *GetContinuousBackupRequest) String() string {
 func (*GetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8871,7 +8946,7 @@ func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *GetContinuousBackupRequest) GetSettingsOnly() bool {
@@ -8901,7 +8976,7 @@ type GetContinuousBackupResponse struct {
 
 func (x *GetContinuousBackupResponse) Reset() {
 	*x = GetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8913,7 +8988,7 @@ func (x *GetContinuousBackupResponse) String() string {
 func (*GetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8926,7 +9001,7 @@ func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *GetContinuousBackupResponse) GetSettings() *ContinuousBackup {
@@ -8980,7 +9055,7 @@ type RestoreGap struct {
 
 func (x *RestoreGap) Reset() {
 	*x = RestoreGap{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8992,7 +9067,7 @@ func (x *RestoreGap) String() string {
 func (*RestoreGap) ProtoMessage() {}
 
 func (x *RestoreGap) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9005,7 +9080,7 @@ func (x *RestoreGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreGap.ProtoReflect.Descriptor instead.
 func (*RestoreGap) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *RestoreGap) GetFromMs() uint64 {
@@ -9044,7 +9119,7 @@ type RestorableWindow struct {
 
 func (x *RestorableWindow) Reset() {
 	*x = RestorableWindow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9056,7 +9131,7 @@ func (x *RestorableWindow) String() string {
 func (*RestorableWindow) ProtoMessage() {}
 
 func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9069,7 +9144,7 @@ func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorableWindow.ProtoReflect.Descriptor instead.
 func (*RestorableWindow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *RestorableWindow) GetFirstMs() uint64 {
@@ -9104,7 +9179,7 @@ type SetContinuousBackupRequest struct {
 
 func (x *SetContinuousBackupRequest) Reset() {
 	*x = SetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9116,7 +9191,7 @@ func (x *SetContinuousBackupRequest) String() string {
 func (*SetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9129,7 +9204,7 @@ func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SetContinuousBackupRequest) GetSettings() *ContinuousBackup {
@@ -9148,7 +9223,7 @@ type SetContinuousBackupResponse struct {
 
 func (x *SetContinuousBackupResponse) Reset() {
 	*x = SetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9160,7 +9235,7 @@ func (x *SetContinuousBackupResponse) String() string {
 func (*SetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9173,7 +9248,7 @@ func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 // Selects events.
@@ -9191,7 +9266,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9203,7 +9278,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9216,7 +9291,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListEventsRequest) GetLimit() uint32 {
@@ -9255,7 +9330,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9267,7 +9342,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9280,7 +9355,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
@@ -9328,7 +9403,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9340,7 +9415,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9353,7 +9428,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *ClusterEvent) GetTimeMs() uint64 {
@@ -9417,7 +9492,7 @@ type RecordRestoreRequest struct {
 
 func (x *RecordRestoreRequest) Reset() {
 	*x = RecordRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9429,7 +9504,7 @@ func (x *RecordRestoreRequest) String() string {
 func (*RecordRestoreRequest) ProtoMessage() {}
 
 func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9442,7 +9517,7 @@ func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreRequest.ProtoReflect.Descriptor instead.
 func (*RecordRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *RecordRestoreRequest) GetSource() string {
@@ -9489,7 +9564,7 @@ type RecordRestoreResponse struct {
 
 func (x *RecordRestoreResponse) Reset() {
 	*x = RecordRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9501,7 +9576,7 @@ func (x *RecordRestoreResponse) String() string {
 func (*RecordRestoreResponse) ProtoMessage() {}
 
 func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9514,7 +9589,7 @@ func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreResponse.ProtoReflect.Descriptor instead.
 func (*RecordRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 // An automatic split that has not begun.
@@ -9540,7 +9615,7 @@ type PendingSplit struct {
 
 func (x *PendingSplit) Reset() {
 	*x = PendingSplit{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9552,7 +9627,7 @@ func (x *PendingSplit) String() string {
 func (*PendingSplit) ProtoMessage() {}
 
 func (x *PendingSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9565,7 +9640,7 @@ func (x *PendingSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingSplit.ProtoReflect.Descriptor instead.
 func (*PendingSplit) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *PendingSplit) GetShards() uint32 {
@@ -9629,7 +9704,7 @@ type PostponeSplitRequest struct {
 
 func (x *PostponeSplitRequest) Reset() {
 	*x = PostponeSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9641,7 +9716,7 @@ func (x *PostponeSplitRequest) String() string {
 func (*PostponeSplitRequest) ProtoMessage() {}
 
 func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9654,7 +9729,7 @@ func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitRequest.ProtoReflect.Descriptor instead.
 func (*PostponeSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *PostponeSplitRequest) GetSeconds() uint32 {
@@ -9675,7 +9750,7 @@ type PostponeSplitResponse struct {
 
 func (x *PostponeSplitResponse) Reset() {
 	*x = PostponeSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9687,7 +9762,7 @@ func (x *PostponeSplitResponse) String() string {
 func (*PostponeSplitResponse) ProtoMessage() {}
 
 func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9700,7 +9775,7 @@ func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitResponse.ProtoReflect.Descriptor instead.
 func (*PostponeSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *PostponeSplitResponse) GetUntilMs() uint64 {
@@ -9723,7 +9798,7 @@ type PredictSplitRequest struct {
 
 func (x *PredictSplitRequest) Reset() {
 	*x = PredictSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9735,7 +9810,7 @@ func (x *PredictSplitRequest) String() string {
 func (*PredictSplitRequest) ProtoMessage() {}
 
 func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9748,7 +9823,7 @@ func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitRequest.ProtoReflect.Descriptor instead.
 func (*PredictSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *PredictSplitRequest) GetShards() uint32 {
@@ -9790,7 +9865,7 @@ type PredictSplitResponse struct {
 
 func (x *PredictSplitResponse) Reset() {
 	*x = PredictSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9802,7 +9877,7 @@ func (x *PredictSplitResponse) String() string {
 func (*PredictSplitResponse) ProtoMessage() {}
 
 func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9815,7 +9890,7 @@ func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitResponse.ProtoReflect.Descriptor instead.
 func (*PredictSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *PredictSplitResponse) GetShards() []*PredictedShard {
@@ -9885,7 +9960,7 @@ type SplitDiskSpace struct {
 
 func (x *SplitDiskSpace) Reset() {
 	*x = SplitDiskSpace{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9897,7 +9972,7 @@ func (x *SplitDiskSpace) String() string {
 func (*SplitDiskSpace) ProtoMessage() {}
 
 func (x *SplitDiskSpace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9910,7 +9985,7 @@ func (x *SplitDiskSpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitDiskSpace.ProtoReflect.Descriptor instead.
 func (*SplitDiskSpace) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *SplitDiskSpace) GetNode() string {
@@ -9954,7 +10029,7 @@ type PredictedShard struct {
 
 func (x *PredictedShard) Reset() {
 	*x = PredictedShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9966,7 +10041,7 @@ func (x *PredictedShard) String() string {
 func (*PredictedShard) ProtoMessage() {}
 
 func (x *PredictedShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9979,7 +10054,7 @@ func (x *PredictedShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictedShard.ProtoReflect.Descriptor instead.
 func (*PredictedShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *PredictedShard) GetKeys() uint64 {
@@ -10005,7 +10080,7 @@ type GetEtcdModeRequest struct {
 
 func (x *GetEtcdModeRequest) Reset() {
 	*x = GetEtcdModeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10017,7 +10092,7 @@ func (x *GetEtcdModeRequest) String() string {
 func (*GetEtcdModeRequest) ProtoMessage() {}
 
 func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10030,7 +10105,7 @@ func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeRequest.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 // The cluster's mode. In an ordinary cluster, all fields have their default values.
@@ -10057,7 +10132,7 @@ type GetEtcdModeResponse struct {
 
 func (x *GetEtcdModeResponse) Reset() {
 	*x = GetEtcdModeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10069,7 +10144,7 @@ func (x *GetEtcdModeResponse) String() string {
 func (*GetEtcdModeResponse) ProtoMessage() {}
 
 func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10082,7 +10157,7 @@ func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeResponse.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *GetEtcdModeResponse) GetEnabled() bool {
@@ -10154,7 +10229,7 @@ type LoadEtcdRowsRequest struct {
 
 func (x *LoadEtcdRowsRequest) Reset() {
 	*x = LoadEtcdRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10166,7 +10241,7 @@ func (x *LoadEtcdRowsRequest) String() string {
 func (*LoadEtcdRowsRequest) ProtoMessage() {}
 
 func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10179,7 +10254,7 @@ func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *LoadEtcdRowsRequest) GetRun() uint64 {
@@ -10233,7 +10308,7 @@ type LoadedEtcdRow struct {
 
 func (x *LoadedEtcdRow) Reset() {
 	*x = LoadedEtcdRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10245,7 +10320,7 @@ func (x *LoadedEtcdRow) String() string {
 func (*LoadedEtcdRow) ProtoMessage() {}
 
 func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10258,7 +10333,7 @@ func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdRow.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *LoadedEtcdRow) GetRow() *LoadedRow {
@@ -10295,7 +10370,7 @@ type LoadEtcdRowsResponse struct {
 
 func (x *LoadEtcdRowsResponse) Reset() {
 	*x = LoadEtcdRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10307,7 +10382,7 @@ func (x *LoadEtcdRowsResponse) String() string {
 func (*LoadEtcdRowsResponse) ProtoMessage() {}
 
 func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10320,7 +10395,7 @@ func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *LoadEtcdRowsResponse) GetFirstRevision() uint64 {
@@ -10352,7 +10427,7 @@ type VerifyMigrationRequest struct {
 
 func (x *VerifyMigrationRequest) Reset() {
 	*x = VerifyMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10364,7 +10439,7 @@ func (x *VerifyMigrationRequest) String() string {
 func (*VerifyMigrationRequest) ProtoMessage() {}
 
 func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10377,7 +10452,7 @@ func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationRequest.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *VerifyMigrationRequest) GetRun() uint64 {
@@ -10414,7 +10489,7 @@ type VerifyMigrationResponse struct {
 
 func (x *VerifyMigrationResponse) Reset() {
 	*x = VerifyMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10426,7 +10501,7 @@ func (x *VerifyMigrationResponse) String() string {
 func (*VerifyMigrationResponse) ProtoMessage() {}
 
 func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10439,7 +10514,7 @@ func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationResponse.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *VerifyMigrationResponse) GetDifference() string {
@@ -10475,7 +10550,7 @@ type EndMigrationRequest struct {
 
 func (x *EndMigrationRequest) Reset() {
 	*x = EndMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10487,7 +10562,7 @@ func (x *EndMigrationRequest) String() string {
 func (*EndMigrationRequest) ProtoMessage() {}
 
 func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10500,7 +10575,7 @@ func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationRequest.ProtoReflect.Descriptor instead.
 func (*EndMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *EndMigrationRequest) GetRun() uint64 {
@@ -10540,7 +10615,7 @@ type EndMigrationResponse struct {
 
 func (x *EndMigrationResponse) Reset() {
 	*x = EndMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10552,7 +10627,7 @@ func (x *EndMigrationResponse) String() string {
 func (*EndMigrationResponse) ProtoMessage() {}
 
 func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10565,7 +10640,7 @@ func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationResponse.ProtoReflect.Descriptor instead.
 func (*EndMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 // Consecutive revisions of etcd, which clients can read and watch after the migration. The replay
@@ -10582,7 +10657,7 @@ type LoadedEtcdHistory struct {
 
 func (x *LoadedEtcdHistory) Reset() {
 	*x = LoadedEtcdHistory{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10594,7 +10669,7 @@ func (x *LoadedEtcdHistory) String() string {
 func (*LoadedEtcdHistory) ProtoMessage() {}
 
 func (x *LoadedEtcdHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10607,7 +10682,7 @@ func (x *LoadedEtcdHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdHistory.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdHistory) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *LoadedEtcdHistory) GetEvents() []*LoadedEtcdRow {
@@ -10637,7 +10712,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10649,7 +10724,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10662,7 +10737,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SetPasswordRequest) GetUser() string {
@@ -10690,7 +10765,7 @@ type SetPasswordResponse struct {
 
 func (x *SetPasswordResponse) Reset() {
 	*x = SetPasswordResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10702,7 +10777,7 @@ func (x *SetPasswordResponse) String() string {
 func (*SetPasswordResponse) ProtoMessage() {}
 
 func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10715,7 +10790,7 @@ func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordResponse.ProtoReflect.Descriptor instead.
 func (*SetPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *SetPasswordResponse) GetPending() []string {
@@ -10736,7 +10811,7 @@ type DeletePasswordRequest struct {
 
 func (x *DeletePasswordRequest) Reset() {
 	*x = DeletePasswordRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10748,7 +10823,7 @@ func (x *DeletePasswordRequest) String() string {
 func (*DeletePasswordRequest) ProtoMessage() {}
 
 func (x *DeletePasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10761,7 +10836,7 @@ func (x *DeletePasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePasswordRequest.ProtoReflect.Descriptor instead.
 func (*DeletePasswordRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *DeletePasswordRequest) GetUser() string {
@@ -10784,7 +10859,7 @@ type DeletePasswordResponse struct {
 
 func (x *DeletePasswordResponse) Reset() {
 	*x = DeletePasswordResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10796,7 +10871,7 @@ func (x *DeletePasswordResponse) String() string {
 func (*DeletePasswordResponse) ProtoMessage() {}
 
 func (x *DeletePasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10809,7 +10884,7 @@ func (x *DeletePasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePasswordResponse.ProtoReflect.Descriptor instead.
 func (*DeletePasswordResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *DeletePasswordResponse) GetDeleted() bool {
@@ -10835,7 +10910,7 @@ type ListPasswordsRequest struct {
 
 func (x *ListPasswordsRequest) Reset() {
 	*x = ListPasswordsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10847,7 +10922,7 @@ func (x *ListPasswordsRequest) String() string {
 func (*ListPasswordsRequest) ProtoMessage() {}
 
 func (x *ListPasswordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10860,7 +10935,7 @@ func (x *ListPasswordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPasswordsRequest.ProtoReflect.Descriptor instead.
 func (*ListPasswordsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 // The users who have a password.
@@ -10874,7 +10949,7 @@ type ListPasswordsResponse struct {
 
 func (x *ListPasswordsResponse) Reset() {
 	*x = ListPasswordsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10886,7 +10961,7 @@ func (x *ListPasswordsResponse) String() string {
 func (*ListPasswordsResponse) ProtoMessage() {}
 
 func (x *ListPasswordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10899,7 +10974,7 @@ func (x *ListPasswordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPasswordsResponse.ProtoReflect.Descriptor instead.
 func (*ListPasswordsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *ListPasswordsResponse) GetUsers() []string {
@@ -10920,7 +10995,7 @@ type GetKeyspaceRequest struct {
 
 func (x *GetKeyspaceRequest) Reset() {
 	*x = GetKeyspaceRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10932,7 +11007,7 @@ func (x *GetKeyspaceRequest) String() string {
 func (*GetKeyspaceRequest) ProtoMessage() {}
 
 func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10945,7 +11020,7 @@ func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *GetKeyspaceRequest) GetRevisions() bool {
@@ -10970,7 +11045,7 @@ type GetKeyspaceResponse struct {
 
 func (x *GetKeyspaceResponse) Reset() {
 	*x = GetKeyspaceResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10982,7 +11057,7 @@ func (x *GetKeyspaceResponse) String() string {
 func (*GetKeyspaceResponse) ProtoMessage() {}
 
 func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10995,7 +11070,7 @@ func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *GetKeyspaceResponse) GetEtcdMode() bool {
@@ -11036,7 +11111,7 @@ type GetKeyHistoryRequest struct {
 
 func (x *GetKeyHistoryRequest) Reset() {
 	*x = GetKeyHistoryRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11048,7 +11123,7 @@ func (x *GetKeyHistoryRequest) String() string {
 func (*GetKeyHistoryRequest) ProtoMessage() {}
 
 func (x *GetKeyHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11061,7 +11136,7 @@ func (x *GetKeyHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *GetKeyHistoryRequest) GetKey() string {
@@ -11109,7 +11184,7 @@ type GetKeyHistoryResponse struct {
 
 func (x *GetKeyHistoryResponse) Reset() {
 	*x = GetKeyHistoryResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11121,7 +11196,7 @@ func (x *GetKeyHistoryResponse) String() string {
 func (*GetKeyHistoryResponse) ProtoMessage() {}
 
 func (x *GetKeyHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11134,7 +11209,7 @@ func (x *GetKeyHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *GetKeyHistoryResponse) GetChanges() []*KeyChange {
@@ -11182,7 +11257,7 @@ type KeyChange struct {
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11194,7 +11269,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11207,7 +11282,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{176}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *KeyChange) GetRevision() uint64 {
@@ -11247,7 +11322,7 @@ type GetEncryptionRequest struct {
 
 func (x *GetEncryptionRequest) Reset() {
 	*x = GetEncryptionRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11259,7 +11334,7 @@ func (x *GetEncryptionRequest) String() string {
 func (*GetEncryptionRequest) ProtoMessage() {}
 
 func (x *GetEncryptionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11272,7 +11347,7 @@ func (x *GetEncryptionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEncryptionRequest.ProtoReflect.Descriptor instead.
 func (*GetEncryptionRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{178}
 }
 
 // The state of encryption at rest on all nodes.
@@ -11290,7 +11365,7 @@ type GetEncryptionResponse struct {
 
 func (x *GetEncryptionResponse) Reset() {
 	*x = GetEncryptionResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11302,7 +11377,7 @@ func (x *GetEncryptionResponse) String() string {
 func (*GetEncryptionResponse) ProtoMessage() {}
 
 func (x *GetEncryptionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11315,7 +11390,7 @@ func (x *GetEncryptionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEncryptionResponse.ProtoReflect.Descriptor instead.
 func (*GetEncryptionResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{178}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *GetEncryptionResponse) GetNodes() []*NodeEncryption {
@@ -11360,7 +11435,7 @@ type NodeEncryption struct {
 
 func (x *NodeEncryption) Reset() {
 	*x = NodeEncryption{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11372,7 +11447,7 @@ func (x *NodeEncryption) String() string {
 func (*NodeEncryption) ProtoMessage() {}
 
 func (x *NodeEncryption) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11385,7 +11460,7 @@ func (x *NodeEncryption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeEncryption.ProtoReflect.Descriptor instead.
 func (*NodeEncryption) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{179}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *NodeEncryption) GetNode() string {
@@ -11451,7 +11526,7 @@ type KeyUsage struct {
 
 func (x *KeyUsage) Reset() {
 	*x = KeyUsage{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11463,7 +11538,7 @@ func (x *KeyUsage) String() string {
 func (*KeyUsage) ProtoMessage() {}
 
 func (x *KeyUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11476,7 +11551,7 @@ func (x *KeyUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyUsage.ProtoReflect.Descriptor instead.
 func (*KeyUsage) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{180}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *KeyUsage) GetId() string {
@@ -11543,7 +11618,7 @@ type KeySummary struct {
 
 func (x *KeySummary) Reset() {
 	*x = KeySummary{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11555,7 +11630,7 @@ func (x *KeySummary) String() string {
 func (*KeySummary) ProtoMessage() {}
 
 func (x *KeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11568,7 +11643,7 @@ func (x *KeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeySummary.ProtoReflect.Descriptor instead.
 func (*KeySummary) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{181}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *KeySummary) GetId() string {
@@ -11629,7 +11704,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11641,7 +11716,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11654,7 +11729,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{182}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *RevokeCertificateRequest) GetId() string {
@@ -11689,7 +11764,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11701,7 +11776,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11714,7 +11789,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{183}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *RevokeCertificateResponse) GetPending() []string {
@@ -11735,7 +11810,7 @@ type ReinstateCertificateRequest struct {
 
 func (x *ReinstateCertificateRequest) Reset() {
 	*x = ReinstateCertificateRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11747,7 +11822,7 @@ func (x *ReinstateCertificateRequest) String() string {
 func (*ReinstateCertificateRequest) ProtoMessage() {}
 
 func (x *ReinstateCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11760,7 +11835,7 @@ func (x *ReinstateCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReinstateCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ReinstateCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{184}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *ReinstateCertificateRequest) GetId() string {
@@ -11783,7 +11858,7 @@ type ReinstateCertificateResponse struct {
 
 func (x *ReinstateCertificateResponse) Reset() {
 	*x = ReinstateCertificateResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11795,7 +11870,7 @@ func (x *ReinstateCertificateResponse) String() string {
 func (*ReinstateCertificateResponse) ProtoMessage() {}
 
 func (x *ReinstateCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11808,7 +11883,7 @@ func (x *ReinstateCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReinstateCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ReinstateCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{185}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *ReinstateCertificateResponse) GetReinstated() bool {
@@ -11840,7 +11915,7 @@ type AllowCertificatesRequest struct {
 
 func (x *AllowCertificatesRequest) Reset() {
 	*x = AllowCertificatesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11852,7 +11927,7 @@ func (x *AllowCertificatesRequest) String() string {
 func (*AllowCertificatesRequest) ProtoMessage() {}
 
 func (x *AllowCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11865,7 +11940,7 @@ func (x *AllowCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*AllowCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{186}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *AllowCertificatesRequest) GetUser() string {
@@ -11900,7 +11975,7 @@ type AllowCertificatesResponse struct {
 
 func (x *AllowCertificatesResponse) Reset() {
 	*x = AllowCertificatesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11912,7 +11987,7 @@ func (x *AllowCertificatesResponse) String() string {
 func (*AllowCertificatesResponse) ProtoMessage() {}
 
 func (x *AllowCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11925,7 +12000,7 @@ func (x *AllowCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*AllowCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{187}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *AllowCertificatesResponse) GetPending() []string {
@@ -11944,7 +12019,7 @@ type ListCertificateRulesRequest struct {
 
 func (x *ListCertificateRulesRequest) Reset() {
 	*x = ListCertificateRulesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11956,7 +12031,7 @@ func (x *ListCertificateRulesRequest) String() string {
 func (*ListCertificateRulesRequest) ProtoMessage() {}
 
 func (x *ListCertificateRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11969,7 +12044,7 @@ func (x *ListCertificateRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificateRulesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificateRulesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{188}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{189}
 }
 
 // The rules for client certificates. Does not include the nodes' revocation list files.
@@ -11985,7 +12060,7 @@ type ListCertificateRulesResponse struct {
 
 func (x *ListCertificateRulesResponse) Reset() {
 	*x = ListCertificateRulesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11997,7 +12072,7 @@ func (x *ListCertificateRulesResponse) String() string {
 func (*ListCertificateRulesResponse) ProtoMessage() {}
 
 func (x *ListCertificateRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12010,7 +12085,7 @@ func (x *ListCertificateRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificateRulesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificateRulesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{189}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *ListCertificateRulesResponse) GetRevoked() []*RevokedCertificate {
@@ -12042,7 +12117,7 @@ type RevokedCertificate struct {
 
 func (x *RevokedCertificate) Reset() {
 	*x = RevokedCertificate{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12054,7 +12129,7 @@ func (x *RevokedCertificate) String() string {
 func (*RevokedCertificate) ProtoMessage() {}
 
 func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12067,7 +12142,7 @@ func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificate.ProtoReflect.Descriptor instead.
 func (*RevokedCertificate) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{190}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *RevokedCertificate) GetId() string {
@@ -12107,7 +12182,7 @@ type CertificateCutoff struct {
 
 func (x *CertificateCutoff) Reset() {
 	*x = CertificateCutoff{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12119,7 +12194,7 @@ func (x *CertificateCutoff) String() string {
 func (*CertificateCutoff) ProtoMessage() {}
 
 func (x *CertificateCutoff) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12132,7 +12207,7 @@ func (x *CertificateCutoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateCutoff.ProtoReflect.Descriptor instead.
 func (*CertificateCutoff) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{191}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *CertificateCutoff) GetUser() string {
@@ -12172,7 +12247,7 @@ type LoadHistoryPoliciesRequest struct {
 
 func (x *LoadHistoryPoliciesRequest) Reset() {
 	*x = LoadHistoryPoliciesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12184,7 +12259,7 @@ func (x *LoadHistoryPoliciesRequest) String() string {
 func (*LoadHistoryPoliciesRequest) ProtoMessage() {}
 
 func (x *LoadHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12197,7 +12272,7 @@ func (x *LoadHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*LoadHistoryPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{192}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *LoadHistoryPoliciesRequest) GetRun() uint64 {
@@ -12241,7 +12316,7 @@ type LoadedHistoryPolicy struct {
 
 func (x *LoadedHistoryPolicy) Reset() {
 	*x = LoadedHistoryPolicy{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12253,7 +12328,7 @@ func (x *LoadedHistoryPolicy) String() string {
 func (*LoadedHistoryPolicy) ProtoMessage() {}
 
 func (x *LoadedHistoryPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12266,7 +12341,7 @@ func (x *LoadedHistoryPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedHistoryPolicy.ProtoReflect.Descriptor instead.
 func (*LoadedHistoryPolicy) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{193}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *LoadedHistoryPolicy) GetPrefix() string {
@@ -12313,7 +12388,7 @@ type LoadHistoryPoliciesResponse struct {
 
 func (x *LoadHistoryPoliciesResponse) Reset() {
 	*x = LoadHistoryPoliciesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12325,7 +12400,7 @@ func (x *LoadHistoryPoliciesResponse) String() string {
 func (*LoadHistoryPoliciesResponse) ProtoMessage() {}
 
 func (x *LoadHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12338,7 +12413,7 @@ func (x *LoadHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*LoadHistoryPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{194}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{195}
 }
 
 // A batch of history records for one slice.
@@ -12358,7 +12433,7 @@ type LoadHistoryRequest struct {
 
 func (x *LoadHistoryRequest) Reset() {
 	*x = LoadHistoryRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12370,7 +12445,7 @@ func (x *LoadHistoryRequest) String() string {
 func (*LoadHistoryRequest) ProtoMessage() {}
 
 func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12383,7 +12458,7 @@ func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryRequest.ProtoReflect.Descriptor instead.
 func (*LoadHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{195}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *LoadHistoryRequest) GetRun() uint64 {
@@ -12432,7 +12507,7 @@ type LoadedHistoryRecord struct {
 
 func (x *LoadedHistoryRecord) Reset() {
 	*x = LoadedHistoryRecord{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12444,7 +12519,7 @@ func (x *LoadedHistoryRecord) String() string {
 func (*LoadedHistoryRecord) ProtoMessage() {}
 
 func (x *LoadedHistoryRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12457,7 +12532,7 @@ func (x *LoadedHistoryRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedHistoryRecord.ProtoReflect.Descriptor instead.
 func (*LoadedHistoryRecord) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{196}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *LoadedHistoryRecord) GetKey() string {
@@ -12497,7 +12572,7 @@ type LoadHistoryResponse struct {
 
 func (x *LoadHistoryResponse) Reset() {
 	*x = LoadHistoryResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12509,7 +12584,7 @@ func (x *LoadHistoryResponse) String() string {
 func (*LoadHistoryResponse) ProtoMessage() {}
 
 func (x *LoadHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12522,7 +12597,7 @@ func (x *LoadHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryResponse.ProtoReflect.Descriptor instead.
 func (*LoadHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{197}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{198}
 }
 
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -12684,13 +12759,16 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x11RenewNodeResponse\"\x1b\n" +
 	"\x19GetClusterSettingsRequest\"[\n" +
 	"\x1aGetClusterSettingsResponse\x12=\n" +
-	"\bsettings\x18\x01 \x01(\v2!.kvstore.admin.v1.ClusterSettingsR\bsettings\"\xf5\x01\n" +
+	"\bsettings\x18\x01 \x01(\v2!.kvstore.admin.v1.ClusterSettingsR\bsettings\"\xb7\x02\n" +
 	"\x0fClusterSettings\x12-\n" +
 	"\x12replication_factor\x18\x01 \x01(\rR\x11replicationFactor\x122\n" +
 	"\x15replace_after_seconds\x18\x02 \x01(\rR\x13replaceAfterSeconds\x12\x1b\n" +
 	"\tmoves_max\x18\x03 \x01(\rR\bmovesMax\x12&\n" +
 	"\x0fupgrade_by_hand\x18\x04 \x01(\bR\rupgradeByHand\x12:\n" +
-	"\abackups\x18\x05 \x01(\v2 .kvstore.admin.v1.BackupScheduleR\abackups\"\xb3\x01\n" +
+	"\abackups\x18\x05 \x01(\v2 .kvstore.admin.v1.BackupScheduleR\abackups\x12@\n" +
+	"\fleader_zones\x18\x06 \x01(\v2\x1d.kvstore.admin.v1.LeaderZonesR\vleaderZones\"#\n" +
+	"\vLeaderZones\x12\x14\n" +
+	"\x05zones\x18\x01 \x03(\tR\x05zones\"\xb3\x01\n" +
 	"\x0eBackupSchedule\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\rR\feverySeconds\x12\x1b\n" +
 	"\tkeep_last\x18\x02 \x01(\rR\bkeepLast\x12\x1f\n" +
@@ -12699,20 +12777,22 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"keep_daily\x18\x04 \x01(\rR\tkeepDaily\x12\x1f\n" +
 	"\vkeep_weekly\x18\x05 \x01(\rR\n" +
-	"keepWeekly\"\xfa\x02\n" +
+	"keepWeekly\"\xd2\x03\n" +
 	"\x1cUpdateClusterSettingsRequest\x122\n" +
 	"\x12replication_factor\x18\x01 \x01(\rH\x00R\x11replicationFactor\x88\x01\x01\x127\n" +
 	"\x15replace_after_seconds\x18\x02 \x01(\rH\x01R\x13replaceAfterSeconds\x88\x01\x01\x12 \n" +
 	"\tmoves_max\x18\x03 \x01(\rH\x02R\bmovesMax\x88\x01\x01\x12+\n" +
 	"\x0fupgrade_by_hand\x18\x04 \x01(\bH\x03R\rupgradeByHand\x88\x01\x01\x12?\n" +
-	"\abackups\x18\x05 \x01(\v2 .kvstore.admin.v1.BackupScheduleH\x04R\abackups\x88\x01\x01B\x15\n" +
+	"\abackups\x18\x05 \x01(\v2 .kvstore.admin.v1.BackupScheduleH\x04R\abackups\x88\x01\x01\x12E\n" +
+	"\fleader_zones\x18\x06 \x01(\v2\x1d.kvstore.admin.v1.LeaderZonesH\x05R\vleaderZones\x88\x01\x01B\x15\n" +
 	"\x13_replication_factorB\x18\n" +
 	"\x16_replace_after_secondsB\f\n" +
 	"\n" +
 	"_moves_maxB\x12\n" +
 	"\x10_upgrade_by_handB\n" +
 	"\n" +
-	"\b_backups\"\x16\n" +
+	"\b_backupsB\x0f\n" +
+	"\r_leader_zones\"\x16\n" +
 	"\x14FinishUpgradeRequest\"1\n" +
 	"\x15FinishUpgradeResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\"H\n" +
@@ -13082,7 +13162,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x17GetClusterHealthRequest\x12\x1b\n" +
 	"\tall_links\x18\x01 \x01(\bR\ballLinks\x12)\n" +
 	"\x10recommend_shards\x18\x02 \x01(\bR\x0frecommendShards\x12\x1b\n" +
-	"\tcheck_lag\x18\x03 \x01(\bR\bcheckLag\"\xa5\x03\n" +
+	"\tcheck_lag\x18\x03 \x01(\bR\bcheckLag\"\xc8\x03\n" +
 	"\x18GetClusterHealthResponse\x122\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1c.kvstore.admin.v1.NodeHealthR\x05nodes\x12-\n" +
 	"\x12split_cancellation\x18\x02 \x01(\tR\x11splitCancellation\x12C\n" +
@@ -13094,7 +13174,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"resharding\x12M\n" +
 	"\x0erecommendation\x18\a \x01(\v2%.kvstore.admin.v1.ShardRecommendationR\x0erecommendation\x12\x1f\n" +
 	"\vlag_checked\x18\b \x01(\bR\n" +
-	"lagChecked\"\x89\x02\n" +
+	"lagChecked\x12!\n" +
+	"\fleader_zones\x18\t \x03(\tR\vleaderZones\"\x89\x02\n" +
 	"\n" +
 	"Resharding\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12=\n" +
@@ -13510,7 +13591,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 200)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 201)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -13546,175 +13627,176 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*GetClusterSettingsRequest)(nil),     // 31: kvstore.admin.v1.GetClusterSettingsRequest
 	(*GetClusterSettingsResponse)(nil),    // 32: kvstore.admin.v1.GetClusterSettingsResponse
 	(*ClusterSettings)(nil),               // 33: kvstore.admin.v1.ClusterSettings
-	(*BackupSchedule)(nil),                // 34: kvstore.admin.v1.BackupSchedule
-	(*UpdateClusterSettingsRequest)(nil),  // 35: kvstore.admin.v1.UpdateClusterSettingsRequest
-	(*FinishUpgradeRequest)(nil),          // 36: kvstore.admin.v1.FinishUpgradeRequest
-	(*FinishUpgradeResponse)(nil),         // 37: kvstore.admin.v1.FinishUpgradeResponse
-	(*KeyGroupRule)(nil),                  // 38: kvstore.admin.v1.KeyGroupRule
-	(*SplitClusterRequest)(nil),           // 39: kvstore.admin.v1.SplitClusterRequest
-	(*SplitClusterResponse)(nil),          // 40: kvstore.admin.v1.SplitClusterResponse
-	(*StartCheckRequest)(nil),             // 41: kvstore.admin.v1.StartCheckRequest
-	(*StartCheckResponse)(nil),            // 42: kvstore.admin.v1.StartCheckResponse
-	(*GetCheckRequest)(nil),               // 43: kvstore.admin.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),              // 44: kvstore.admin.v1.GetCheckResponse
-	(*GroupCheck)(nil),                    // 45: kvstore.admin.v1.GroupCheck
-	(*ReplicaCheck)(nil),                  // 46: kvstore.admin.v1.ReplicaCheck
-	(*UpdateClusterSettingsResponse)(nil), // 47: kvstore.admin.v1.UpdateClusterSettingsResponse
-	(*ListShardsRequest)(nil),             // 48: kvstore.admin.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),            // 49: kvstore.admin.v1.ListShardsResponse
-	(*Shard)(nil),                         // 50: kvstore.admin.v1.Shard
-	(*ShardChange)(nil),                   // 51: kvstore.admin.v1.ShardChange
-	(*MoveLeaderRequest)(nil),             // 52: kvstore.admin.v1.MoveLeaderRequest
-	(*MoveLeaderResponse)(nil),            // 53: kvstore.admin.v1.MoveLeaderResponse
-	(*CompactRequest)(nil),                // 54: kvstore.admin.v1.CompactRequest
-	(*CompactResponse)(nil),               // 55: kvstore.admin.v1.CompactResponse
-	(*FlushRequest)(nil),                  // 56: kvstore.admin.v1.FlushRequest
-	(*FlushResponse)(nil),                 // 57: kvstore.admin.v1.FlushResponse
-	(*GetConfigRequest)(nil),              // 58: kvstore.admin.v1.GetConfigRequest
-	(*GetConfigResponse)(nil),             // 59: kvstore.admin.v1.GetConfigResponse
-	(*ConfigValue)(nil),                   // 60: kvstore.admin.v1.ConfigValue
-	(*CreateBackupRequest)(nil),           // 61: kvstore.admin.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),          // 62: kvstore.admin.v1.CreateBackupResponse
-	(*ListBackupsRequest)(nil),            // 63: kvstore.admin.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),           // 64: kvstore.admin.v1.ListBackupsResponse
-	(*StoredBackup)(nil),                  // 65: kvstore.admin.v1.StoredBackup
-	(*RunningBackup)(nil),                 // 66: kvstore.admin.v1.RunningBackup
-	(*BackupFailure)(nil),                 // 67: kvstore.admin.v1.BackupFailure
-	(*StartBackupRequest)(nil),            // 68: kvstore.admin.v1.StartBackupRequest
-	(*StartBackupResponse)(nil),           // 69: kvstore.admin.v1.StartBackupResponse
-	(*BeginBackupRequest)(nil),            // 70: kvstore.admin.v1.BeginBackupRequest
-	(*BeginBackupResponse)(nil),           // 71: kvstore.admin.v1.BeginBackupResponse
-	(*BackupShard)(nil),                   // 72: kvstore.admin.v1.BackupShard
-	(*BackupFile)(nil),                    // 73: kvstore.admin.v1.BackupFile
-	(*ReadBackupRequest)(nil),             // 74: kvstore.admin.v1.ReadBackupRequest
-	(*ReadBackupResponse)(nil),            // 75: kvstore.admin.v1.ReadBackupResponse
-	(*VerifyBackupFileRequest)(nil),       // 76: kvstore.admin.v1.VerifyBackupFileRequest
-	(*VerifyBackupFileResponse)(nil),      // 77: kvstore.admin.v1.VerifyBackupFileResponse
-	(*EndBackupRequest)(nil),              // 78: kvstore.admin.v1.EndBackupRequest
-	(*EndBackupResponse)(nil),             // 79: kvstore.admin.v1.EndBackupResponse
-	(*BeginRestoreRequest)(nil),           // 80: kvstore.admin.v1.BeginRestoreRequest
-	(*BeginRestoreResponse)(nil),          // 81: kvstore.admin.v1.BeginRestoreResponse
-	(*RestoredSlice)(nil),                 // 82: kvstore.admin.v1.RestoredSlice
-	(*LoadRowsRequest)(nil),               // 83: kvstore.admin.v1.LoadRowsRequest
-	(*LoadedLease)(nil),                   // 84: kvstore.admin.v1.LoadedLease
-	(*LoadedRow)(nil),                     // 85: kvstore.admin.v1.LoadedRow
-	(*LoadRowsResponse)(nil),              // 86: kvstore.admin.v1.LoadRowsResponse
-	(*LoadRequestIdsRequest)(nil),         // 87: kvstore.admin.v1.LoadRequestIdsRequest
-	(*LoadedRequestId)(nil),               // 88: kvstore.admin.v1.LoadedRequestId
-	(*LoadRequestIdsResponse)(nil),        // 89: kvstore.admin.v1.LoadRequestIdsResponse
-	(*EndRestoreRequest)(nil),             // 90: kvstore.admin.v1.EndRestoreRequest
-	(*EndRestoreResponse)(nil),            // 91: kvstore.admin.v1.EndRestoreResponse
-	(*RestoreMetadataRequest)(nil),        // 92: kvstore.admin.v1.RestoreMetadataRequest
-	(*RestoreMetadataResponse)(nil),       // 93: kvstore.admin.v1.RestoreMetadataResponse
-	(*ListSlowRequest)(nil),               // 94: kvstore.admin.v1.ListSlowRequest
-	(*ListSlowResponse)(nil),              // 95: kvstore.admin.v1.ListSlowResponse
-	(*SlowCall)(nil),                      // 96: kvstore.admin.v1.SlowCall
-	(*WriteStages)(nil),                   // 97: kvstore.admin.v1.WriteStages
-	(*EchoRequest)(nil),                   // 98: kvstore.admin.v1.EchoRequest
-	(*EchoResponse)(nil),                  // 99: kvstore.admin.v1.EchoResponse
-	(*EchoStreamRequest)(nil),             // 100: kvstore.admin.v1.EchoStreamRequest
-	(*EchoStreamResponse)(nil),            // 101: kvstore.admin.v1.EchoStreamResponse
-	(*WhoAmIRequest)(nil),                 // 102: kvstore.admin.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                // 103: kvstore.admin.v1.WhoAmIResponse
-	(*GetAccessRequest)(nil),              // 104: kvstore.admin.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),             // 105: kvstore.admin.v1.GetAccessResponse
-	(*Change)(nil),                        // 106: kvstore.admin.v1.Change
-	(*Role)(nil),                          // 107: kvstore.admin.v1.Role
-	(*User)(nil),                          // 108: kvstore.admin.v1.User
-	(*Token)(nil),                         // 109: kvstore.admin.v1.Token
-	(*SetRoleRequest)(nil),                // 110: kvstore.admin.v1.SetRoleRequest
-	(*SetRoleResponse)(nil),               // 111: kvstore.admin.v1.SetRoleResponse
-	(*DeleteRoleRequest)(nil),             // 112: kvstore.admin.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),            // 113: kvstore.admin.v1.DeleteRoleResponse
-	(*Names)(nil),                         // 114: kvstore.admin.v1.Names
-	(*SetUserRequest)(nil),                // 115: kvstore.admin.v1.SetUserRequest
-	(*SetUserResponse)(nil),               // 116: kvstore.admin.v1.SetUserResponse
-	(*DeleteUserRequest)(nil),             // 117: kvstore.admin.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),            // 118: kvstore.admin.v1.DeleteUserResponse
-	(*AddTokenRequest)(nil),               // 119: kvstore.admin.v1.AddTokenRequest
-	(*AddTokenResponse)(nil),              // 120: kvstore.admin.v1.AddTokenResponse
-	(*DeleteTokenRequest)(nil),            // 121: kvstore.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),           // 122: kvstore.admin.v1.DeleteTokenResponse
-	(*GetClusterHealthRequest)(nil),       // 123: kvstore.admin.v1.GetClusterHealthRequest
-	(*GetClusterHealthResponse)(nil),      // 124: kvstore.admin.v1.GetClusterHealthResponse
-	(*Resharding)(nil),                    // 125: kvstore.admin.v1.Resharding
-	(*ShardRecommendation)(nil),           // 126: kvstore.admin.v1.ShardRecommendation
-	(*NodeHealth)(nil),                    // 127: kvstore.admin.v1.NodeHealth
-	(*PeerLink)(nil),                      // 128: kvstore.admin.v1.PeerLink
-	(*CordonNodeRequest)(nil),             // 129: kvstore.admin.v1.CordonNodeRequest
-	(*CordonNodeResponse)(nil),            // 130: kvstore.admin.v1.CordonNodeResponse
-	(*UncordonNodeRequest)(nil),           // 131: kvstore.admin.v1.UncordonNodeRequest
-	(*UncordonNodeResponse)(nil),          // 132: kvstore.admin.v1.UncordonNodeResponse
-	(*CancelSplitRequest)(nil),            // 133: kvstore.admin.v1.CancelSplitRequest
-	(*CancelSplitResponse)(nil),           // 134: kvstore.admin.v1.CancelSplitResponse
-	(*RevokeLeasesRequest)(nil),           // 135: kvstore.admin.v1.RevokeLeasesRequest
-	(*RevokeLeasesResponse)(nil),          // 136: kvstore.admin.v1.RevokeLeasesResponse
-	(*ContinuousBackup)(nil),              // 137: kvstore.admin.v1.ContinuousBackup
-	(*GetContinuousBackupRequest)(nil),    // 138: kvstore.admin.v1.GetContinuousBackupRequest
-	(*GetContinuousBackupResponse)(nil),   // 139: kvstore.admin.v1.GetContinuousBackupResponse
-	(*RestoreGap)(nil),                    // 140: kvstore.admin.v1.RestoreGap
-	(*RestorableWindow)(nil),              // 141: kvstore.admin.v1.RestorableWindow
-	(*SetContinuousBackupRequest)(nil),    // 142: kvstore.admin.v1.SetContinuousBackupRequest
-	(*SetContinuousBackupResponse)(nil),   // 143: kvstore.admin.v1.SetContinuousBackupResponse
-	(*ListEventsRequest)(nil),             // 144: kvstore.admin.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),            // 145: kvstore.admin.v1.ListEventsResponse
-	(*ClusterEvent)(nil),                  // 146: kvstore.admin.v1.ClusterEvent
-	(*RecordRestoreRequest)(nil),          // 147: kvstore.admin.v1.RecordRestoreRequest
-	(*RecordRestoreResponse)(nil),         // 148: kvstore.admin.v1.RecordRestoreResponse
-	(*PendingSplit)(nil),                  // 149: kvstore.admin.v1.PendingSplit
-	(*PostponeSplitRequest)(nil),          // 150: kvstore.admin.v1.PostponeSplitRequest
-	(*PostponeSplitResponse)(nil),         // 151: kvstore.admin.v1.PostponeSplitResponse
-	(*PredictSplitRequest)(nil),           // 152: kvstore.admin.v1.PredictSplitRequest
-	(*PredictSplitResponse)(nil),          // 153: kvstore.admin.v1.PredictSplitResponse
-	(*SplitDiskSpace)(nil),                // 154: kvstore.admin.v1.SplitDiskSpace
-	(*PredictedShard)(nil),                // 155: kvstore.admin.v1.PredictedShard
-	(*GetEtcdModeRequest)(nil),            // 156: kvstore.admin.v1.GetEtcdModeRequest
-	(*GetEtcdModeResponse)(nil),           // 157: kvstore.admin.v1.GetEtcdModeResponse
-	(*LoadEtcdRowsRequest)(nil),           // 158: kvstore.admin.v1.LoadEtcdRowsRequest
-	(*LoadedEtcdRow)(nil),                 // 159: kvstore.admin.v1.LoadedEtcdRow
-	(*LoadEtcdRowsResponse)(nil),          // 160: kvstore.admin.v1.LoadEtcdRowsResponse
-	(*VerifyMigrationRequest)(nil),        // 161: kvstore.admin.v1.VerifyMigrationRequest
-	(*VerifyMigrationResponse)(nil),       // 162: kvstore.admin.v1.VerifyMigrationResponse
-	(*EndMigrationRequest)(nil),           // 163: kvstore.admin.v1.EndMigrationRequest
-	(*EndMigrationResponse)(nil),          // 164: kvstore.admin.v1.EndMigrationResponse
-	(*LoadedEtcdHistory)(nil),             // 165: kvstore.admin.v1.LoadedEtcdHistory
-	(*SetPasswordRequest)(nil),            // 166: kvstore.admin.v1.SetPasswordRequest
-	(*SetPasswordResponse)(nil),           // 167: kvstore.admin.v1.SetPasswordResponse
-	(*DeletePasswordRequest)(nil),         // 168: kvstore.admin.v1.DeletePasswordRequest
-	(*DeletePasswordResponse)(nil),        // 169: kvstore.admin.v1.DeletePasswordResponse
-	(*ListPasswordsRequest)(nil),          // 170: kvstore.admin.v1.ListPasswordsRequest
-	(*ListPasswordsResponse)(nil),         // 171: kvstore.admin.v1.ListPasswordsResponse
-	(*GetKeyspaceRequest)(nil),            // 172: kvstore.admin.v1.GetKeyspaceRequest
-	(*GetKeyspaceResponse)(nil),           // 173: kvstore.admin.v1.GetKeyspaceResponse
-	(*GetKeyHistoryRequest)(nil),          // 174: kvstore.admin.v1.GetKeyHistoryRequest
-	(*GetKeyHistoryResponse)(nil),         // 175: kvstore.admin.v1.GetKeyHistoryResponse
-	(*KeyChange)(nil),                     // 176: kvstore.admin.v1.KeyChange
-	(*GetEncryptionRequest)(nil),          // 177: kvstore.admin.v1.GetEncryptionRequest
-	(*GetEncryptionResponse)(nil),         // 178: kvstore.admin.v1.GetEncryptionResponse
-	(*NodeEncryption)(nil),                // 179: kvstore.admin.v1.NodeEncryption
-	(*KeyUsage)(nil),                      // 180: kvstore.admin.v1.KeyUsage
-	(*KeySummary)(nil),                    // 181: kvstore.admin.v1.KeySummary
-	(*RevokeCertificateRequest)(nil),      // 182: kvstore.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil),     // 183: kvstore.admin.v1.RevokeCertificateResponse
-	(*ReinstateCertificateRequest)(nil),   // 184: kvstore.admin.v1.ReinstateCertificateRequest
-	(*ReinstateCertificateResponse)(nil),  // 185: kvstore.admin.v1.ReinstateCertificateResponse
-	(*AllowCertificatesRequest)(nil),      // 186: kvstore.admin.v1.AllowCertificatesRequest
-	(*AllowCertificatesResponse)(nil),     // 187: kvstore.admin.v1.AllowCertificatesResponse
-	(*ListCertificateRulesRequest)(nil),   // 188: kvstore.admin.v1.ListCertificateRulesRequest
-	(*ListCertificateRulesResponse)(nil),  // 189: kvstore.admin.v1.ListCertificateRulesResponse
-	(*RevokedCertificate)(nil),            // 190: kvstore.admin.v1.RevokedCertificate
-	(*CertificateCutoff)(nil),             // 191: kvstore.admin.v1.CertificateCutoff
-	(*LoadHistoryPoliciesRequest)(nil),    // 192: kvstore.admin.v1.LoadHistoryPoliciesRequest
-	(*LoadedHistoryPolicy)(nil),           // 193: kvstore.admin.v1.LoadedHistoryPolicy
-	(*LoadHistoryPoliciesResponse)(nil),   // 194: kvstore.admin.v1.LoadHistoryPoliciesResponse
-	(*LoadHistoryRequest)(nil),            // 195: kvstore.admin.v1.LoadHistoryRequest
-	(*LoadedHistoryRecord)(nil),           // 196: kvstore.admin.v1.LoadedHistoryRecord
-	(*LoadHistoryResponse)(nil),           // 197: kvstore.admin.v1.LoadHistoryResponse
-	nil,                                   // 198: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 199: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*LeaderZones)(nil),                   // 34: kvstore.admin.v1.LeaderZones
+	(*BackupSchedule)(nil),                // 35: kvstore.admin.v1.BackupSchedule
+	(*UpdateClusterSettingsRequest)(nil),  // 36: kvstore.admin.v1.UpdateClusterSettingsRequest
+	(*FinishUpgradeRequest)(nil),          // 37: kvstore.admin.v1.FinishUpgradeRequest
+	(*FinishUpgradeResponse)(nil),         // 38: kvstore.admin.v1.FinishUpgradeResponse
+	(*KeyGroupRule)(nil),                  // 39: kvstore.admin.v1.KeyGroupRule
+	(*SplitClusterRequest)(nil),           // 40: kvstore.admin.v1.SplitClusterRequest
+	(*SplitClusterResponse)(nil),          // 41: kvstore.admin.v1.SplitClusterResponse
+	(*StartCheckRequest)(nil),             // 42: kvstore.admin.v1.StartCheckRequest
+	(*StartCheckResponse)(nil),            // 43: kvstore.admin.v1.StartCheckResponse
+	(*GetCheckRequest)(nil),               // 44: kvstore.admin.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),              // 45: kvstore.admin.v1.GetCheckResponse
+	(*GroupCheck)(nil),                    // 46: kvstore.admin.v1.GroupCheck
+	(*ReplicaCheck)(nil),                  // 47: kvstore.admin.v1.ReplicaCheck
+	(*UpdateClusterSettingsResponse)(nil), // 48: kvstore.admin.v1.UpdateClusterSettingsResponse
+	(*ListShardsRequest)(nil),             // 49: kvstore.admin.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),            // 50: kvstore.admin.v1.ListShardsResponse
+	(*Shard)(nil),                         // 51: kvstore.admin.v1.Shard
+	(*ShardChange)(nil),                   // 52: kvstore.admin.v1.ShardChange
+	(*MoveLeaderRequest)(nil),             // 53: kvstore.admin.v1.MoveLeaderRequest
+	(*MoveLeaderResponse)(nil),            // 54: kvstore.admin.v1.MoveLeaderResponse
+	(*CompactRequest)(nil),                // 55: kvstore.admin.v1.CompactRequest
+	(*CompactResponse)(nil),               // 56: kvstore.admin.v1.CompactResponse
+	(*FlushRequest)(nil),                  // 57: kvstore.admin.v1.FlushRequest
+	(*FlushResponse)(nil),                 // 58: kvstore.admin.v1.FlushResponse
+	(*GetConfigRequest)(nil),              // 59: kvstore.admin.v1.GetConfigRequest
+	(*GetConfigResponse)(nil),             // 60: kvstore.admin.v1.GetConfigResponse
+	(*ConfigValue)(nil),                   // 61: kvstore.admin.v1.ConfigValue
+	(*CreateBackupRequest)(nil),           // 62: kvstore.admin.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),          // 63: kvstore.admin.v1.CreateBackupResponse
+	(*ListBackupsRequest)(nil),            // 64: kvstore.admin.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),           // 65: kvstore.admin.v1.ListBackupsResponse
+	(*StoredBackup)(nil),                  // 66: kvstore.admin.v1.StoredBackup
+	(*RunningBackup)(nil),                 // 67: kvstore.admin.v1.RunningBackup
+	(*BackupFailure)(nil),                 // 68: kvstore.admin.v1.BackupFailure
+	(*StartBackupRequest)(nil),            // 69: kvstore.admin.v1.StartBackupRequest
+	(*StartBackupResponse)(nil),           // 70: kvstore.admin.v1.StartBackupResponse
+	(*BeginBackupRequest)(nil),            // 71: kvstore.admin.v1.BeginBackupRequest
+	(*BeginBackupResponse)(nil),           // 72: kvstore.admin.v1.BeginBackupResponse
+	(*BackupShard)(nil),                   // 73: kvstore.admin.v1.BackupShard
+	(*BackupFile)(nil),                    // 74: kvstore.admin.v1.BackupFile
+	(*ReadBackupRequest)(nil),             // 75: kvstore.admin.v1.ReadBackupRequest
+	(*ReadBackupResponse)(nil),            // 76: kvstore.admin.v1.ReadBackupResponse
+	(*VerifyBackupFileRequest)(nil),       // 77: kvstore.admin.v1.VerifyBackupFileRequest
+	(*VerifyBackupFileResponse)(nil),      // 78: kvstore.admin.v1.VerifyBackupFileResponse
+	(*EndBackupRequest)(nil),              // 79: kvstore.admin.v1.EndBackupRequest
+	(*EndBackupResponse)(nil),             // 80: kvstore.admin.v1.EndBackupResponse
+	(*BeginRestoreRequest)(nil),           // 81: kvstore.admin.v1.BeginRestoreRequest
+	(*BeginRestoreResponse)(nil),          // 82: kvstore.admin.v1.BeginRestoreResponse
+	(*RestoredSlice)(nil),                 // 83: kvstore.admin.v1.RestoredSlice
+	(*LoadRowsRequest)(nil),               // 84: kvstore.admin.v1.LoadRowsRequest
+	(*LoadedLease)(nil),                   // 85: kvstore.admin.v1.LoadedLease
+	(*LoadedRow)(nil),                     // 86: kvstore.admin.v1.LoadedRow
+	(*LoadRowsResponse)(nil),              // 87: kvstore.admin.v1.LoadRowsResponse
+	(*LoadRequestIdsRequest)(nil),         // 88: kvstore.admin.v1.LoadRequestIdsRequest
+	(*LoadedRequestId)(nil),               // 89: kvstore.admin.v1.LoadedRequestId
+	(*LoadRequestIdsResponse)(nil),        // 90: kvstore.admin.v1.LoadRequestIdsResponse
+	(*EndRestoreRequest)(nil),             // 91: kvstore.admin.v1.EndRestoreRequest
+	(*EndRestoreResponse)(nil),            // 92: kvstore.admin.v1.EndRestoreResponse
+	(*RestoreMetadataRequest)(nil),        // 93: kvstore.admin.v1.RestoreMetadataRequest
+	(*RestoreMetadataResponse)(nil),       // 94: kvstore.admin.v1.RestoreMetadataResponse
+	(*ListSlowRequest)(nil),               // 95: kvstore.admin.v1.ListSlowRequest
+	(*ListSlowResponse)(nil),              // 96: kvstore.admin.v1.ListSlowResponse
+	(*SlowCall)(nil),                      // 97: kvstore.admin.v1.SlowCall
+	(*WriteStages)(nil),                   // 98: kvstore.admin.v1.WriteStages
+	(*EchoRequest)(nil),                   // 99: kvstore.admin.v1.EchoRequest
+	(*EchoResponse)(nil),                  // 100: kvstore.admin.v1.EchoResponse
+	(*EchoStreamRequest)(nil),             // 101: kvstore.admin.v1.EchoStreamRequest
+	(*EchoStreamResponse)(nil),            // 102: kvstore.admin.v1.EchoStreamResponse
+	(*WhoAmIRequest)(nil),                 // 103: kvstore.admin.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                // 104: kvstore.admin.v1.WhoAmIResponse
+	(*GetAccessRequest)(nil),              // 105: kvstore.admin.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),             // 106: kvstore.admin.v1.GetAccessResponse
+	(*Change)(nil),                        // 107: kvstore.admin.v1.Change
+	(*Role)(nil),                          // 108: kvstore.admin.v1.Role
+	(*User)(nil),                          // 109: kvstore.admin.v1.User
+	(*Token)(nil),                         // 110: kvstore.admin.v1.Token
+	(*SetRoleRequest)(nil),                // 111: kvstore.admin.v1.SetRoleRequest
+	(*SetRoleResponse)(nil),               // 112: kvstore.admin.v1.SetRoleResponse
+	(*DeleteRoleRequest)(nil),             // 113: kvstore.admin.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),            // 114: kvstore.admin.v1.DeleteRoleResponse
+	(*Names)(nil),                         // 115: kvstore.admin.v1.Names
+	(*SetUserRequest)(nil),                // 116: kvstore.admin.v1.SetUserRequest
+	(*SetUserResponse)(nil),               // 117: kvstore.admin.v1.SetUserResponse
+	(*DeleteUserRequest)(nil),             // 118: kvstore.admin.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),            // 119: kvstore.admin.v1.DeleteUserResponse
+	(*AddTokenRequest)(nil),               // 120: kvstore.admin.v1.AddTokenRequest
+	(*AddTokenResponse)(nil),              // 121: kvstore.admin.v1.AddTokenResponse
+	(*DeleteTokenRequest)(nil),            // 122: kvstore.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),           // 123: kvstore.admin.v1.DeleteTokenResponse
+	(*GetClusterHealthRequest)(nil),       // 124: kvstore.admin.v1.GetClusterHealthRequest
+	(*GetClusterHealthResponse)(nil),      // 125: kvstore.admin.v1.GetClusterHealthResponse
+	(*Resharding)(nil),                    // 126: kvstore.admin.v1.Resharding
+	(*ShardRecommendation)(nil),           // 127: kvstore.admin.v1.ShardRecommendation
+	(*NodeHealth)(nil),                    // 128: kvstore.admin.v1.NodeHealth
+	(*PeerLink)(nil),                      // 129: kvstore.admin.v1.PeerLink
+	(*CordonNodeRequest)(nil),             // 130: kvstore.admin.v1.CordonNodeRequest
+	(*CordonNodeResponse)(nil),            // 131: kvstore.admin.v1.CordonNodeResponse
+	(*UncordonNodeRequest)(nil),           // 132: kvstore.admin.v1.UncordonNodeRequest
+	(*UncordonNodeResponse)(nil),          // 133: kvstore.admin.v1.UncordonNodeResponse
+	(*CancelSplitRequest)(nil),            // 134: kvstore.admin.v1.CancelSplitRequest
+	(*CancelSplitResponse)(nil),           // 135: kvstore.admin.v1.CancelSplitResponse
+	(*RevokeLeasesRequest)(nil),           // 136: kvstore.admin.v1.RevokeLeasesRequest
+	(*RevokeLeasesResponse)(nil),          // 137: kvstore.admin.v1.RevokeLeasesResponse
+	(*ContinuousBackup)(nil),              // 138: kvstore.admin.v1.ContinuousBackup
+	(*GetContinuousBackupRequest)(nil),    // 139: kvstore.admin.v1.GetContinuousBackupRequest
+	(*GetContinuousBackupResponse)(nil),   // 140: kvstore.admin.v1.GetContinuousBackupResponse
+	(*RestoreGap)(nil),                    // 141: kvstore.admin.v1.RestoreGap
+	(*RestorableWindow)(nil),              // 142: kvstore.admin.v1.RestorableWindow
+	(*SetContinuousBackupRequest)(nil),    // 143: kvstore.admin.v1.SetContinuousBackupRequest
+	(*SetContinuousBackupResponse)(nil),   // 144: kvstore.admin.v1.SetContinuousBackupResponse
+	(*ListEventsRequest)(nil),             // 145: kvstore.admin.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),            // 146: kvstore.admin.v1.ListEventsResponse
+	(*ClusterEvent)(nil),                  // 147: kvstore.admin.v1.ClusterEvent
+	(*RecordRestoreRequest)(nil),          // 148: kvstore.admin.v1.RecordRestoreRequest
+	(*RecordRestoreResponse)(nil),         // 149: kvstore.admin.v1.RecordRestoreResponse
+	(*PendingSplit)(nil),                  // 150: kvstore.admin.v1.PendingSplit
+	(*PostponeSplitRequest)(nil),          // 151: kvstore.admin.v1.PostponeSplitRequest
+	(*PostponeSplitResponse)(nil),         // 152: kvstore.admin.v1.PostponeSplitResponse
+	(*PredictSplitRequest)(nil),           // 153: kvstore.admin.v1.PredictSplitRequest
+	(*PredictSplitResponse)(nil),          // 154: kvstore.admin.v1.PredictSplitResponse
+	(*SplitDiskSpace)(nil),                // 155: kvstore.admin.v1.SplitDiskSpace
+	(*PredictedShard)(nil),                // 156: kvstore.admin.v1.PredictedShard
+	(*GetEtcdModeRequest)(nil),            // 157: kvstore.admin.v1.GetEtcdModeRequest
+	(*GetEtcdModeResponse)(nil),           // 158: kvstore.admin.v1.GetEtcdModeResponse
+	(*LoadEtcdRowsRequest)(nil),           // 159: kvstore.admin.v1.LoadEtcdRowsRequest
+	(*LoadedEtcdRow)(nil),                 // 160: kvstore.admin.v1.LoadedEtcdRow
+	(*LoadEtcdRowsResponse)(nil),          // 161: kvstore.admin.v1.LoadEtcdRowsResponse
+	(*VerifyMigrationRequest)(nil),        // 162: kvstore.admin.v1.VerifyMigrationRequest
+	(*VerifyMigrationResponse)(nil),       // 163: kvstore.admin.v1.VerifyMigrationResponse
+	(*EndMigrationRequest)(nil),           // 164: kvstore.admin.v1.EndMigrationRequest
+	(*EndMigrationResponse)(nil),          // 165: kvstore.admin.v1.EndMigrationResponse
+	(*LoadedEtcdHistory)(nil),             // 166: kvstore.admin.v1.LoadedEtcdHistory
+	(*SetPasswordRequest)(nil),            // 167: kvstore.admin.v1.SetPasswordRequest
+	(*SetPasswordResponse)(nil),           // 168: kvstore.admin.v1.SetPasswordResponse
+	(*DeletePasswordRequest)(nil),         // 169: kvstore.admin.v1.DeletePasswordRequest
+	(*DeletePasswordResponse)(nil),        // 170: kvstore.admin.v1.DeletePasswordResponse
+	(*ListPasswordsRequest)(nil),          // 171: kvstore.admin.v1.ListPasswordsRequest
+	(*ListPasswordsResponse)(nil),         // 172: kvstore.admin.v1.ListPasswordsResponse
+	(*GetKeyspaceRequest)(nil),            // 173: kvstore.admin.v1.GetKeyspaceRequest
+	(*GetKeyspaceResponse)(nil),           // 174: kvstore.admin.v1.GetKeyspaceResponse
+	(*GetKeyHistoryRequest)(nil),          // 175: kvstore.admin.v1.GetKeyHistoryRequest
+	(*GetKeyHistoryResponse)(nil),         // 176: kvstore.admin.v1.GetKeyHistoryResponse
+	(*KeyChange)(nil),                     // 177: kvstore.admin.v1.KeyChange
+	(*GetEncryptionRequest)(nil),          // 178: kvstore.admin.v1.GetEncryptionRequest
+	(*GetEncryptionResponse)(nil),         // 179: kvstore.admin.v1.GetEncryptionResponse
+	(*NodeEncryption)(nil),                // 180: kvstore.admin.v1.NodeEncryption
+	(*KeyUsage)(nil),                      // 181: kvstore.admin.v1.KeyUsage
+	(*KeySummary)(nil),                    // 182: kvstore.admin.v1.KeySummary
+	(*RevokeCertificateRequest)(nil),      // 183: kvstore.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),     // 184: kvstore.admin.v1.RevokeCertificateResponse
+	(*ReinstateCertificateRequest)(nil),   // 185: kvstore.admin.v1.ReinstateCertificateRequest
+	(*ReinstateCertificateResponse)(nil),  // 186: kvstore.admin.v1.ReinstateCertificateResponse
+	(*AllowCertificatesRequest)(nil),      // 187: kvstore.admin.v1.AllowCertificatesRequest
+	(*AllowCertificatesResponse)(nil),     // 188: kvstore.admin.v1.AllowCertificatesResponse
+	(*ListCertificateRulesRequest)(nil),   // 189: kvstore.admin.v1.ListCertificateRulesRequest
+	(*ListCertificateRulesResponse)(nil),  // 190: kvstore.admin.v1.ListCertificateRulesResponse
+	(*RevokedCertificate)(nil),            // 191: kvstore.admin.v1.RevokedCertificate
+	(*CertificateCutoff)(nil),             // 192: kvstore.admin.v1.CertificateCutoff
+	(*LoadHistoryPoliciesRequest)(nil),    // 193: kvstore.admin.v1.LoadHistoryPoliciesRequest
+	(*LoadedHistoryPolicy)(nil),           // 194: kvstore.admin.v1.LoadedHistoryPolicy
+	(*LoadHistoryPoliciesResponse)(nil),   // 195: kvstore.admin.v1.LoadHistoryPoliciesResponse
+	(*LoadHistoryRequest)(nil),            // 196: kvstore.admin.v1.LoadHistoryRequest
+	(*LoadedHistoryRecord)(nil),           // 197: kvstore.admin.v1.LoadedHistoryRecord
+	(*LoadHistoryResponse)(nil),           // 198: kvstore.admin.v1.LoadHistoryResponse
+	nil,                                   // 199: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 200: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	198, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	199, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -13726,228 +13808,230 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	1,   // 9: kvstore.admin.v1.InspectNodeResponse.status:type_name -> kvstore.admin.v1.StatusResponse
 	5,   // 10: kvstore.admin.v1.InspectNodeResponse.figures:type_name -> kvstore.admin.v1.NodeFigures
 	13,  // 11: kvstore.admin.v1.InspectNodeResponse.operations:type_name -> kvstore.admin.v1.OperationMetrics
-	60,  // 12: kvstore.admin.v1.GetNodeConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
-	95,  // 13: kvstore.admin.v1.ListClusterSlowResponse.nodes:type_name -> kvstore.admin.v1.ListSlowResponse
+	61,  // 12: kvstore.admin.v1.GetNodeConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
+	96,  // 13: kvstore.admin.v1.ListClusterSlowResponse.nodes:type_name -> kvstore.admin.v1.ListSlowResponse
 	6,   // 14: kvstore.admin.v1.ListClusterSlowResponse.silent:type_name -> kvstore.admin.v1.SilentNode
 	20,  // 15: kvstore.admin.v1.ListNodesResponse.nodes:type_name -> kvstore.admin.v1.Node
 	33,  // 16: kvstore.admin.v1.GetClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
-	34,  // 17: kvstore.admin.v1.ClusterSettings.backups:type_name -> kvstore.admin.v1.BackupSchedule
-	34,  // 18: kvstore.admin.v1.UpdateClusterSettingsRequest.backups:type_name -> kvstore.admin.v1.BackupSchedule
-	38,  // 19: kvstore.admin.v1.SplitClusterRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	38,  // 20: kvstore.admin.v1.SplitClusterResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	45,  // 21: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
-	46,  // 22: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
-	33,  // 23: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
-	50,  // 24: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
-	51,  // 25: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
-	60,  // 26: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
-	65,  // 27: kvstore.admin.v1.ListBackupsResponse.backups:type_name -> kvstore.admin.v1.StoredBackup
-	66,  // 28: kvstore.admin.v1.ListBackupsResponse.running:type_name -> kvstore.admin.v1.RunningBackup
-	67,  // 29: kvstore.admin.v1.ListBackupsResponse.last_failure:type_name -> kvstore.admin.v1.BackupFailure
-	34,  // 30: kvstore.admin.v1.ListBackupsResponse.schedule:type_name -> kvstore.admin.v1.BackupSchedule
-	66,  // 31: kvstore.admin.v1.StartBackupResponse.running:type_name -> kvstore.admin.v1.RunningBackup
-	72,  // 32: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
-	38,  // 33: kvstore.admin.v1.BeginBackupResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	73,  // 34: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
-	82,  // 35: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
-	38,  // 36: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	85,  // 37: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
-	84,  // 38: kvstore.admin.v1.LoadRowsRequest.leases:type_name -> kvstore.admin.v1.LoadedLease
-	88,  // 39: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
-	34,  // 40: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
-	90,  // 41: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
-	96,  // 42: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
-	97,  // 43: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
-	107, // 44: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
-	108, // 45: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
-	109, // 46: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
-	106, // 47: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
-	106, // 48: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
-	106, // 49: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
-	114, // 50: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
-	114, // 51: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
-	127, // 52: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
-	149, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
-	125, // 54: kvstore.admin.v1.GetClusterHealthResponse.resharding:type_name -> kvstore.admin.v1.Resharding
-	126, // 55: kvstore.admin.v1.GetClusterHealthResponse.recommendation:type_name -> kvstore.admin.v1.ShardRecommendation
-	38,  // 56: kvstore.admin.v1.Resharding.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	128, // 57: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
-	137, // 58: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	141, // 59: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
-	140, // 60: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
-	137, // 61: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	146, // 62: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	199, // 63: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
-	38,  // 64: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	38,  // 65: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	155, // 66: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
-	154, // 67: kvstore.admin.v1.PredictSplitResponse.disks:type_name -> kvstore.admin.v1.SplitDiskSpace
-	38,  // 68: kvstore.admin.v1.PredictSplitResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	159, // 69: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	165, // 70: kvstore.admin.v1.LoadEtcdRowsRequest.history:type_name -> kvstore.admin.v1.LoadedEtcdHistory
-	85,  // 71: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
-	159, // 72: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	176, // 73: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
-	179, // 74: kvstore.admin.v1.GetEncryptionResponse.nodes:type_name -> kvstore.admin.v1.NodeEncryption
-	6,   // 75: kvstore.admin.v1.GetEncryptionResponse.silent:type_name -> kvstore.admin.v1.SilentNode
-	181, // 76: kvstore.admin.v1.GetEncryptionResponse.keys:type_name -> kvstore.admin.v1.KeySummary
-	180, // 77: kvstore.admin.v1.NodeEncryption.keys:type_name -> kvstore.admin.v1.KeyUsage
-	190, // 78: kvstore.admin.v1.ListCertificateRulesResponse.revoked:type_name -> kvstore.admin.v1.RevokedCertificate
-	191, // 79: kvstore.admin.v1.ListCertificateRulesResponse.cutoffs:type_name -> kvstore.admin.v1.CertificateCutoff
-	106, // 80: kvstore.admin.v1.RevokedCertificate.changed:type_name -> kvstore.admin.v1.Change
-	193, // 81: kvstore.admin.v1.LoadHistoryPoliciesRequest.policies:type_name -> kvstore.admin.v1.LoadedHistoryPolicy
-	196, // 82: kvstore.admin.v1.LoadHistoryRequest.records:type_name -> kvstore.admin.v1.LoadedHistoryRecord
-	0,   // 83: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 84: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 85: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 86: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 87: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 88: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 89: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 90: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 91: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 92: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 93: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 94: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 95: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 96: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 97: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 98: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 99: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 100: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 101: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 102: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 103: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 104: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 105: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 106: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 107: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 108: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 109: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 110: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 111: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 112: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 113: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 114: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 115: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 116: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 117: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 118: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 119: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 120: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 121: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 122: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 123: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 124: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 125: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 126: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 127: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 128: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 129: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	129, // 130: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	131, // 131: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	133, // 132: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	135, // 133: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	138, // 134: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	142, // 135: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	144, // 136: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	147, // 137: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	150, // 138: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	152, // 139: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	156, // 140: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	158, // 141: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	161, // 142: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	163, // 143: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	166, // 144: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
-	168, // 145: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
-	170, // 146: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
-	172, // 147: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
-	174, // 148: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
-	182, // 149: kvstore.admin.v1.SecurityService.RevokeCertificate:input_type -> kvstore.admin.v1.RevokeCertificateRequest
-	184, // 150: kvstore.admin.v1.SecurityService.ReinstateCertificate:input_type -> kvstore.admin.v1.ReinstateCertificateRequest
-	186, // 151: kvstore.admin.v1.SecurityService.AllowCertificates:input_type -> kvstore.admin.v1.AllowCertificatesRequest
-	188, // 152: kvstore.admin.v1.SecurityService.ListCertificateRules:input_type -> kvstore.admin.v1.ListCertificateRulesRequest
-	177, // 153: kvstore.admin.v1.SecurityService.GetEncryption:input_type -> kvstore.admin.v1.GetEncryptionRequest
-	192, // 154: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:input_type -> kvstore.admin.v1.LoadHistoryPoliciesRequest
-	195, // 155: kvstore.admin.v1.HistoryBackupService.LoadHistory:input_type -> kvstore.admin.v1.LoadHistoryRequest
-	1,   // 156: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 157: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 158: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 159: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 160: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 161: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 162: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 163: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 164: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 165: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 166: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 167: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 168: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 169: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 170: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 171: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 172: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 173: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 174: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 175: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 176: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 177: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 178: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 179: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 180: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 181: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 182: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 183: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 184: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 185: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 186: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 187: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 188: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 189: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 190: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 191: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 192: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 193: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 194: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 195: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 196: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 197: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 198: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 199: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 200: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 201: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 202: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	130, // 203: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	132, // 204: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	134, // 205: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	136, // 206: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	139, // 207: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	143, // 208: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	145, // 209: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	148, // 210: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	151, // 211: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	153, // 212: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	157, // 213: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	160, // 214: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	162, // 215: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	164, // 216: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	167, // 217: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
-	169, // 218: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
-	171, // 219: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
-	173, // 220: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
-	175, // 221: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
-	183, // 222: kvstore.admin.v1.SecurityService.RevokeCertificate:output_type -> kvstore.admin.v1.RevokeCertificateResponse
-	185, // 223: kvstore.admin.v1.SecurityService.ReinstateCertificate:output_type -> kvstore.admin.v1.ReinstateCertificateResponse
-	187, // 224: kvstore.admin.v1.SecurityService.AllowCertificates:output_type -> kvstore.admin.v1.AllowCertificatesResponse
-	189, // 225: kvstore.admin.v1.SecurityService.ListCertificateRules:output_type -> kvstore.admin.v1.ListCertificateRulesResponse
-	178, // 226: kvstore.admin.v1.SecurityService.GetEncryption:output_type -> kvstore.admin.v1.GetEncryptionResponse
-	194, // 227: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:output_type -> kvstore.admin.v1.LoadHistoryPoliciesResponse
-	197, // 228: kvstore.admin.v1.HistoryBackupService.LoadHistory:output_type -> kvstore.admin.v1.LoadHistoryResponse
-	156, // [156:229] is the sub-list for method output_type
-	83,  // [83:156] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	35,  // 17: kvstore.admin.v1.ClusterSettings.backups:type_name -> kvstore.admin.v1.BackupSchedule
+	34,  // 18: kvstore.admin.v1.ClusterSettings.leader_zones:type_name -> kvstore.admin.v1.LeaderZones
+	35,  // 19: kvstore.admin.v1.UpdateClusterSettingsRequest.backups:type_name -> kvstore.admin.v1.BackupSchedule
+	34,  // 20: kvstore.admin.v1.UpdateClusterSettingsRequest.leader_zones:type_name -> kvstore.admin.v1.LeaderZones
+	39,  // 21: kvstore.admin.v1.SplitClusterRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	39,  // 22: kvstore.admin.v1.SplitClusterResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	46,  // 23: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
+	47,  // 24: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
+	33,  // 25: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
+	51,  // 26: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
+	52,  // 27: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
+	61,  // 28: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
+	66,  // 29: kvstore.admin.v1.ListBackupsResponse.backups:type_name -> kvstore.admin.v1.StoredBackup
+	67,  // 30: kvstore.admin.v1.ListBackupsResponse.running:type_name -> kvstore.admin.v1.RunningBackup
+	68,  // 31: kvstore.admin.v1.ListBackupsResponse.last_failure:type_name -> kvstore.admin.v1.BackupFailure
+	35,  // 32: kvstore.admin.v1.ListBackupsResponse.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	67,  // 33: kvstore.admin.v1.StartBackupResponse.running:type_name -> kvstore.admin.v1.RunningBackup
+	73,  // 34: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
+	39,  // 35: kvstore.admin.v1.BeginBackupResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	74,  // 36: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
+	83,  // 37: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
+	39,  // 38: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	86,  // 39: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
+	85,  // 40: kvstore.admin.v1.LoadRowsRequest.leases:type_name -> kvstore.admin.v1.LoadedLease
+	89,  // 41: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
+	35,  // 42: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	91,  // 43: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
+	97,  // 44: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
+	98,  // 45: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
+	108, // 46: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
+	109, // 47: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
+	110, // 48: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
+	107, // 49: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
+	107, // 50: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
+	107, // 51: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
+	115, // 52: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
+	115, // 53: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
+	128, // 54: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
+	150, // 55: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
+	126, // 56: kvstore.admin.v1.GetClusterHealthResponse.resharding:type_name -> kvstore.admin.v1.Resharding
+	127, // 57: kvstore.admin.v1.GetClusterHealthResponse.recommendation:type_name -> kvstore.admin.v1.ShardRecommendation
+	39,  // 58: kvstore.admin.v1.Resharding.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	129, // 59: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
+	138, // 60: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	142, // 61: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
+	141, // 62: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
+	138, // 63: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	147, // 64: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
+	200, // 65: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	39,  // 66: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	39,  // 67: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	156, // 68: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
+	155, // 69: kvstore.admin.v1.PredictSplitResponse.disks:type_name -> kvstore.admin.v1.SplitDiskSpace
+	39,  // 70: kvstore.admin.v1.PredictSplitResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	160, // 71: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	166, // 72: kvstore.admin.v1.LoadEtcdRowsRequest.history:type_name -> kvstore.admin.v1.LoadedEtcdHistory
+	86,  // 73: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
+	160, // 74: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	177, // 75: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
+	180, // 76: kvstore.admin.v1.GetEncryptionResponse.nodes:type_name -> kvstore.admin.v1.NodeEncryption
+	6,   // 77: kvstore.admin.v1.GetEncryptionResponse.silent:type_name -> kvstore.admin.v1.SilentNode
+	182, // 78: kvstore.admin.v1.GetEncryptionResponse.keys:type_name -> kvstore.admin.v1.KeySummary
+	181, // 79: kvstore.admin.v1.NodeEncryption.keys:type_name -> kvstore.admin.v1.KeyUsage
+	191, // 80: kvstore.admin.v1.ListCertificateRulesResponse.revoked:type_name -> kvstore.admin.v1.RevokedCertificate
+	192, // 81: kvstore.admin.v1.ListCertificateRulesResponse.cutoffs:type_name -> kvstore.admin.v1.CertificateCutoff
+	107, // 82: kvstore.admin.v1.RevokedCertificate.changed:type_name -> kvstore.admin.v1.Change
+	194, // 83: kvstore.admin.v1.LoadHistoryPoliciesRequest.policies:type_name -> kvstore.admin.v1.LoadedHistoryPolicy
+	197, // 84: kvstore.admin.v1.LoadHistoryRequest.records:type_name -> kvstore.admin.v1.LoadedHistoryRecord
+	0,   // 85: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 86: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 87: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 88: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 89: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 90: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 91: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 92: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 93: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 94: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 95: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 96: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	49,  // 97: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	53,  // 98: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 99: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	36,  // 100: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	37,  // 101: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	40,  // 102: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	42,  // 103: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	44,  // 104: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	55,  // 105: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	57,  // 106: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	59,  // 107: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	62,  // 108: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	64,  // 109: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	69,  // 110: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	71,  // 111: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	75,  // 112: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	77,  // 113: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	79,  // 114: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	81,  // 115: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	84,  // 116: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	88,  // 117: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	91,  // 118: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	93,  // 119: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	95,  // 120: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	99,  // 121: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	101, // 122: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	103, // 123: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	105, // 124: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	111, // 125: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	113, // 126: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	116, // 127: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	118, // 128: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	120, // 129: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	122, // 130: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	124, // 131: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	130, // 132: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	132, // 133: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	134, // 134: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	136, // 135: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	139, // 136: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	143, // 137: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	145, // 138: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	148, // 139: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	151, // 140: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	153, // 141: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	157, // 142: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	159, // 143: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	162, // 144: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	164, // 145: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	167, // 146: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
+	169, // 147: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
+	171, // 148: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
+	173, // 149: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
+	175, // 150: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
+	183, // 151: kvstore.admin.v1.SecurityService.RevokeCertificate:input_type -> kvstore.admin.v1.RevokeCertificateRequest
+	185, // 152: kvstore.admin.v1.SecurityService.ReinstateCertificate:input_type -> kvstore.admin.v1.ReinstateCertificateRequest
+	187, // 153: kvstore.admin.v1.SecurityService.AllowCertificates:input_type -> kvstore.admin.v1.AllowCertificatesRequest
+	189, // 154: kvstore.admin.v1.SecurityService.ListCertificateRules:input_type -> kvstore.admin.v1.ListCertificateRulesRequest
+	178, // 155: kvstore.admin.v1.SecurityService.GetEncryption:input_type -> kvstore.admin.v1.GetEncryptionRequest
+	193, // 156: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:input_type -> kvstore.admin.v1.LoadHistoryPoliciesRequest
+	196, // 157: kvstore.admin.v1.HistoryBackupService.LoadHistory:input_type -> kvstore.admin.v1.LoadHistoryRequest
+	1,   // 158: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 159: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 160: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 161: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 162: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 163: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 164: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 165: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 166: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 167: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 168: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 169: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	50,  // 170: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	54,  // 171: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 172: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	48,  // 173: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	38,  // 174: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	41,  // 175: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	43,  // 176: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	45,  // 177: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	56,  // 178: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	58,  // 179: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	60,  // 180: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	63,  // 181: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	65,  // 182: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	70,  // 183: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	72,  // 184: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	76,  // 185: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	78,  // 186: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	80,  // 187: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	82,  // 188: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	87,  // 189: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	90,  // 190: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	92,  // 191: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	94,  // 192: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	96,  // 193: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	100, // 194: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	102, // 195: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	104, // 196: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	106, // 197: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	112, // 198: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	114, // 199: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	117, // 200: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	119, // 201: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	121, // 202: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	123, // 203: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	125, // 204: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	131, // 205: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	133, // 206: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	135, // 207: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	137, // 208: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	140, // 209: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	144, // 210: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	146, // 211: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	149, // 212: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	152, // 213: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	154, // 214: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	158, // 215: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	161, // 216: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	163, // 217: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	165, // 218: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	168, // 219: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
+	170, // 220: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
+	172, // 221: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
+	174, // 222: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
+	176, // 223: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
+	184, // 224: kvstore.admin.v1.SecurityService.RevokeCertificate:output_type -> kvstore.admin.v1.RevokeCertificateResponse
+	186, // 225: kvstore.admin.v1.SecurityService.ReinstateCertificate:output_type -> kvstore.admin.v1.ReinstateCertificateResponse
+	188, // 226: kvstore.admin.v1.SecurityService.AllowCertificates:output_type -> kvstore.admin.v1.AllowCertificatesResponse
+	190, // 227: kvstore.admin.v1.SecurityService.ListCertificateRules:output_type -> kvstore.admin.v1.ListCertificateRulesResponse
+	179, // 228: kvstore.admin.v1.SecurityService.GetEncryption:output_type -> kvstore.admin.v1.GetEncryptionResponse
+	195, // 229: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:output_type -> kvstore.admin.v1.LoadHistoryPoliciesResponse
+	198, // 230: kvstore.admin.v1.HistoryBackupService.LoadHistory:output_type -> kvstore.admin.v1.LoadHistoryResponse
+	158, // [158:231] is the sub-list for method output_type
+	85,  // [85:158] is the sub-list for method input_type
+	85,  // [85:85] is the sub-list for extension type_name
+	85,  // [85:85] is the sub-list for extension extendee
+	0,   // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -13958,38 +14042,38 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[12].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[35].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[39].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[41].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[45].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[36].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[40].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[42].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[46].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[51].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[54].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[61].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[65].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[73].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[85].OneofWrappers = []any{
+	file_kvstore_admin_v1_admin_proto_msgTypes[47].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[52].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[55].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[62].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[66].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[74].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[86].OneofWrappers = []any{
 		(*LoadedRow_Json)(nil),
 		(*LoadedRow_Raw)(nil),
 	}
-	file_kvstore_admin_v1_admin_proto_msgTypes[92].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[115].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[125].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[127].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[93].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[116].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[126].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[128].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[135].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[149].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[152].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[154].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[162].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[193].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[129].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[136].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[150].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[153].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[155].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[163].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[194].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   200,
+			NumMessages:   201,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

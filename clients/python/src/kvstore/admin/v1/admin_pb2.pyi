@@ -997,6 +997,7 @@ class ClusterSettings(google.protobuf.message.Message):
     MOVES_MAX_FIELD_NUMBER: builtins.int
     UPGRADE_BY_HAND_FIELD_NUMBER: builtins.int
     BACKUPS_FIELD_NUMBER: builtins.int
+    LEADER_ZONES_FIELD_NUMBER: builtins.int
     replication_factor: builtins.int
     """The number of replicas of each shard, from 1 to 9."""
     replace_after_seconds: builtins.int
@@ -1013,6 +1014,10 @@ class ClusterSettings(google.protobuf.message.Message):
     def backups(self) -> global___BackupSchedule:
         """The backup schedule. Absent if scheduled backups are disabled."""
 
+    @property
+    def leader_zones(self) -> global___LeaderZones:
+        """The zones in which groups have their leaders. Absent if leaders are spread over all zones."""
+
     def __init__(
         self,
         *,
@@ -1021,11 +1026,34 @@ class ClusterSettings(google.protobuf.message.Message):
         moves_max: builtins.int = ...,
         upgrade_by_hand: builtins.bool = ...,
         backups: global___BackupSchedule | None = ...,
+        leader_zones: global___LeaderZones | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["backups", b"backups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["backups", b"backups", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["backups", b"backups", "leader_zones", b"leader_zones"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> None: ...
 
 global___ClusterSettings = ClusterSettings
+
+@typing.final
+class LeaderZones(google.protobuf.message.Message):
+    """An order of zones. Each group's leader is a healthy voter in the first zone that has one, and
+    unlisted zones come last. Needs cluster version 7.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ZONES_FIELD_NUMBER: builtins.int
+    @property
+    def zones(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Values of `kvstore.node.zone`, best first."""
+
+    def __init__(
+        self,
+        *,
+        zones: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["zones", b"zones"]) -> None: ...
+
+global___LeaderZones = LeaderZones
 
 @typing.final
 class BackupSchedule(google.protobuf.message.Message):
@@ -1077,6 +1105,7 @@ class UpdateClusterSettingsRequest(google.protobuf.message.Message):
     MOVES_MAX_FIELD_NUMBER: builtins.int
     UPGRADE_BY_HAND_FIELD_NUMBER: builtins.int
     BACKUPS_FIELD_NUMBER: builtins.int
+    LEADER_ZONES_FIELD_NUMBER: builtins.int
     replication_factor: builtins.int
     """See ClusterSettings."""
     replace_after_seconds: builtins.int
@@ -1091,6 +1120,12 @@ class UpdateClusterSettingsRequest(google.protobuf.message.Message):
         fails with FAILED_PRECONDITION unless all running nodes can use the same `kvstore.backup.url`.
         """
 
+    @property
+    def leader_zones(self) -> global___LeaderZones:
+        """See ClusterSettings. An empty list spreads the leaders again. Fails with FAILED_PRECONDITION if
+        a zone is repeated or has no node.
+        """
+
     def __init__(
         self,
         *,
@@ -1099,11 +1134,14 @@ class UpdateClusterSettingsRequest(google.protobuf.message.Message):
         moves_max: builtins.int | None = ...,
         upgrade_by_hand: builtins.bool | None = ...,
         backups: global___BackupSchedule | None = ...,
+        leader_zones: global___LeaderZones | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_backups", b"_backups", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_backups", b"_backups", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_backups", b"_backups", "_leader_zones", b"_leader_zones", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_backups", b"_backups", "_leader_zones", b"_leader_zones", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_backups", b"_backups"]) -> typing.Literal["backups"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_leader_zones", b"_leader_zones"]) -> typing.Literal["leader_zones"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_moves_max", b"_moves_max"]) -> typing.Literal["moves_max"] | None: ...
     @typing.overload
@@ -3514,6 +3552,7 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
     RESHARDING_FIELD_NUMBER: builtins.int
     RECOMMENDATION_FIELD_NUMBER: builtins.int
     LAG_CHECKED_FIELD_NUMBER: builtins.int
+    LEADER_ZONES_FIELD_NUMBER: builtins.int
     split_cancellation: builtins.str
     """A human-readable reason why the last split was cancelled. Empty once another split has begun."""
     etcd_mode: builtins.bool
@@ -3542,6 +3581,10 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
         observed requests would not gain from another count.
         """
 
+    @property
+    def leader_zones(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The cluster's leader zones, best first."""
+
     def __init__(
         self,
         *,
@@ -3553,9 +3596,10 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
         resharding: global___Resharding | None = ...,
         recommendation: global___ShardRecommendation | None = ...,
         lag_checked: builtins.bool = ...,
+        leader_zones: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "lag_checked", b"lag_checked", "nodes", b"nodes", "pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding", "shards", b"shards", "split_cancellation", b"split_cancellation"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "lag_checked", b"lag_checked", "leader_zones", b"leader_zones", "nodes", b"nodes", "pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding", "shards", b"shards", "split_cancellation", b"split_cancellation"]) -> None: ...
 
 global___GetClusterHealthResponse = GetClusterHealthResponse
 
