@@ -444,11 +444,17 @@ impl Agent {
         self.0.directory.join(format!("{run}-{shard}"))
     }
 
-    /// Checkpoints the local replica of a shard, after a linearizable read barrier.
+    /// Checkpoints the local replica of a shard linearizably. If the backup has paused the shard's
+    /// writes (`held`), they resume before the round trip to the quorum.
     async fn take(&self, run: Uuid, shard: u32, held: bool) -> Result<ShardCheckpoint> {
         let replica = self.replica(shard)?;
         self.begin(run);
-        replica.confirm().await?;
+        let read = if held {
+            Some(replica.begin_deferred_read().await?)
+        } else {
+            replica.confirm().await?;
+            None
+        };
         if replica.state().is_closed() {
             return Err(Error::new(Reason::NotServing, "the shard is being split or restored"));
         }
@@ -472,6 +478,10 @@ impl Agent {
             let message = "the backup's write pause ended before the shard's checkpoint was taken";
             return Err(Error::new(Reason::NoQuorum, message));
         }
+        if let Some(read) = read {
+            replica.confirm_deferred_read(read).await?;
+        }
+
         let recorded =
             self.0.runs.lock().get_mut(&run).map(|run| run.replicas.insert(shard, replica.id()));
         if recorded.is_none() {

@@ -9,24 +9,26 @@
 //! A client may read a value from one shard and then write to another. A backup that contains the
 //! write must also contain the value that was read. The cut has two phases:
 //!
-//! 1. Every shard's leader raises a **write barrier**: it pauses new writes and waits until
-//!    in-flight writes are applied. Concurrent backups and snapshots share the barrier, and shard 0
-//!    is paused before the others (`node/shared_barrier.rs`).
-//! 2. Once all leaders have acknowledged, each leader **confirms** with a quorum that it is
-//!    current, checkpoints its shard, and resumes writes as soon as the checkpoint's contents are
-//!    fixed (`checkpoint_at`).
+//! 1. Every shard's leader raises a **write barrier**: it keeps new writes in its queue. Concurrent
+//!    backups and snapshots share the barrier, and shard 0 is paused before the others
+//!    (`node/shared_barrier.rs`).
+//! 2. Once all leaders have acknowledged, each leader applies what it has committed, checkpoints its
+//!    shard, and resumes writes as soon as the checkpoint's contents are fixed (`checkpoint_at`).
+//!    It then **confirms** with a quorum that it is still the leader of the same term.
 //!
 //! Let T be an instant between the two phases.
 //!
-//! * A checkpoint contains nothing proposed after T. Its leader proposes nothing until the
-//!   checkpoint is fixed. Applying entries from a later leader would have changed its Raft vote,
-//!   and the checkpoint is accepted only if the vote is unchanged (`WriteBarrier::still_leads`).
-//! * A checkpoint contains everything that was visible on any node before T, because the read
-//!   barrier began after T (`Replica::confirm`).
+//! * A checkpoint contains no write that was issued after T. Its leader takes none from the queue
+//!   until the checkpoint is fixed. Applying entries from a later leader would have changed its Raft
+//!   vote, and the checkpoint is accepted only if the vote is unchanged (`WriteBarrier::still_leads`).
+//! * A checkpoint contains everything that was visible on any node before T, because the leader read
+//!   its commit index after T, and the confirmation shows that no later leader existed by then.
 //!
-//! So any write in the backup was proposed before T, and everything that its client had seen was
-//! visible before T and is also in the backup. No clocks are compared, and only the leaders take
-//! part. If a barrier times out, writes resume and the attempt is discarded.
+//! So any write in the backup was issued before T, and everything that its client had seen was
+//! visible before T and is also in the backup. A write that was in flight at T may be in the backup
+//! or not, because no write in the backup can depend on it. Writes therefore never pause for a round
+//! trip to a quorum. No clocks are compared, and only the leaders take part. If a barrier times out,
+//! writes resume and the attempt is discarded.
 //!
 //! Each attempt uses one layout. A source of a resharding rejects the checkpoint once it has closed,
 //! so an attempt that overlaps a switch fails, and a later attempt uses the new layout.

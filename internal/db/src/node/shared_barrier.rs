@@ -3,7 +3,7 @@
 //! A **pause** begins when its first **holder**, a snapshot or backup, needs the barrier. It ends
 //! when its last holder releases the barrier, or after [`PAUSE_MAX`], even if a coordinator has
 //! failed. Joining a pause is as safe as beginning one, because a consistent cut only requires that
-//! the leader proposes nothing between its acknowledgement and the release
+//! the leader accepts no new write between its acknowledgement and the release
 //! (`backup/consistent_cut.rs`).
 //!
 //! # Pacing
@@ -39,7 +39,7 @@ use uuid::Uuid;
 
 use super::ShardRoute;
 use super::pause_budget::{COOLDOWN_MAX, PauseBudget};
-use super::write_barrier::{WriteBarrier, hold, not_led};
+use super::write_barrier::{WriteBarrier, not_led};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::raft::types::{LeaderId, spawn};
@@ -93,7 +93,7 @@ type Turn = Option<OwnedMutexGuard<()>>;
 struct Pause {
     since: Instant,
     holders: BTreeMap<Uuid, Turn>,
-    /// The write barrier; `None` until the shard's in-flight writes are applied.
+    /// The write barrier; `None` until it has been raised.
     barrier: Option<WriteBarrier>,
     /// Wakes the waiting requests: this token is cancelled once writes are blocked, or when the
     /// pause ends.
@@ -103,14 +103,13 @@ struct Pause {
     _ended: DropGuard,
 }
 
-/// Pauses writes to the shards of `routes` for the snapshot or backup `id`, and waits until their
-/// in-flight writes are applied. If the call fails or is cancelled, all barriers that it acquired
-/// are released.
+/// Pauses writes to the shards of `routes` for the snapshot or backup `id`. If the call fails or is
+/// cancelled, all barriers that it acquired are released.
 ///
 /// # Errors
 ///
 /// NO_LEADER if this node does not lead one of the shards. OVERLOADED, with a retry delay, if a
-/// budget is exhausted. NO_QUORUM if the in-flight writes are not applied in time.
+/// budget is exhausted. NO_QUORUM if a barrier is not raised in time.
 pub async fn pause_writes(
     routes: &[Arc<ShardRoute>],
     id: Uuid,
@@ -304,12 +303,12 @@ impl PauseTask {
     /// Raises the write barrier and then waits until the task is cancelled. Returns only if the
     /// barrier cannot be raised.
     async fn run(&self) {
-        let Ok(mut barriers) = hold(std::slice::from_ref(&self.route)).await else { return };
+        let Ok(barrier) = WriteBarrier::raise(&self.route).await else { return };
         {
             let mut state = self.route.barrier().state.lock();
             let is_current = state.pauses == self.number;
             let Some(pause) = state.pause.as_mut().filter(|_| is_current) else { return };
-            pause.barrier = barriers.pop();
+            pause.barrier = Some(barrier);
             pause.settled.cancel();
         }
         std::future::pending::<()>().await;

@@ -32,6 +32,8 @@ pub struct WriteBarrier {
 enum BarrierGuard {
     /// Holds all of the shard's permits for in-flight log entries, so no entry can be proposed.
     Route(OwnedSemaphorePermit),
+    /// Keeps new writes in the route's queue, while those in flight continue.
+    Intake(OwnedRwLockWriteGuard<()>),
     /// Pauses the group commit threads of a standalone node.
     Committers(Arc<OwnedRwLockWriteGuard<()>>),
     /// Does not block writes. Used only by a bug that tests inject on purpose.
@@ -47,8 +49,23 @@ impl Drop for WriteBarrier {
 }
 
 impl WriteBarrier {
+    /// Blocks the writes that arrive at `route` from now on. Unlike [`hold`], it does not wait for
+    /// the writes in flight, which would pause the shard for a round trip to its quorum.
+    pub(super) async fn raise(route: &Arc<ShardRoute>) -> Result<Self> {
+        let since = Instant::now();
+        let replica = route.local_replica().ok_or_else(|| not_led(route.id()))?;
+        if replica.is_alone() || injected_bugs::is(Bug::NoWriteBarrier) {
+            return Ok(hold(std::slice::from_ref(route)).await?.remove(0));
+        }
+
+        let guard = route.stop_intake().await.ok_or_else(|| not_led(route.id()))?;
+        let leader_term = replica.leader_term().ok_or_else(|| not_led(route.id()))?;
+        let route = Arc::clone(route);
+        Ok(Self { route, replica, leader_term, since, _stopped: BarrierGuard::Intake(guard) })
+    }
+
     /// Returns true if, according to the local log, no other node has led the shard since the
-    /// barrier was raised. In that case no write has been applied since then.
+    /// barrier was raised. In that case no later write has been applied.
     ///
     /// Switching between standalone and replicated mode restarts the replica under the same id. The
     /// barrier does not cover the restarted replica, so this returns false.

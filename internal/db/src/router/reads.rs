@@ -320,9 +320,8 @@ impl Router {
                 let told = handles.iter().map(|(id, handle)| decisions_of(*id, handle, ids));
                 told.collect::<Result<_>>().map(ReadResult::Decisions)
             }
-            ReadRequest::Snapshot { id, step } => {
-                let held = *step == Step::Take { held: true };
-                self.take_local_views(*id, held, handles).map(ReadResult::Taken)
+            ReadRequest::Snapshot { id, .. } => {
+                self.take_local_views(*id, handles).map(ReadResult::Taken)
             }
         };
 
@@ -485,7 +484,7 @@ pub impl Router {
         deadline: Instant,
     ) -> Result<ReadResponse> {
         if let ReadRequest::Snapshot { id, step } = &**request
-            && !matches!(step, Step::Take { .. })
+            && *step != (Step::Take { held: false })
         {
             return Box::pin(self.snapshot_step(*id, step, shards, deadline)).await;
         }

@@ -17,6 +17,7 @@
 pub(crate) mod etcd;
 pub(crate) mod export;
 pub(crate) mod key_group;
+mod paused;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use crate::cluster::NodeName;
 use crate::command::TxnId;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::node::{Admission, PAUSE_MAX, PauseBudget, pause_writes};
+use crate::node::{PAUSE_MAX, PauseBudget};
 use crate::prelude::*;
 use crate::raft::state::views::View;
 use crate::raft::types::{random_id, spawn};
@@ -346,7 +347,9 @@ impl Router {
         turn: BarrierTurn<'_>,
         deadline: Instant,
     ) -> Result<BTreeMap<ShardId, ViewInfo>> {
-        let until = deadline.min(turn.paused_since + PAUSE_MAX);
+        // The leaders resume writes first, and then need a round trip to confirm their leadership.
+        let allowance = self.base_route().round_trip_allowance();
+        let until = deadline.min(turn.paused_since + PAUSE_MAX + allowance);
         let read = Read::take_views(id, true);
         let all = (slices, slices.shards().collect());
         let views = self.gather(&read, all, Freshness::Linearizable, until).await?;
@@ -394,8 +397,8 @@ impl Router {
         try_join_all(decided).await.map(drop)
     }
 
-    /// Runs a snapshot step on the local replicas. `read_local` handles `Step::Take` instead,
-    /// because taking a view needs a read barrier.
+    /// Runs a snapshot step on the local replicas. `read_local` takes the views without a write
+    /// barrier instead, because any replica can take those after a read barrier.
     pub(super) async fn snapshot_step(
         &self,
         id: Uuid,
@@ -405,6 +408,9 @@ impl Router {
     ) -> Result<ReadResponse> {
         if *step == Step::Hold {
             return self.pause_local_writes(id, shards, deadline).await;
+        }
+        if *step == (Step::Take { held: true }) {
+            return self.take_paused_views(id, shards, deadline).await;
         }
         if let Step::End { after_ms } = step {
             for shard in shards.iter().filter_map(|shard| self.shard_of_id(*shard).ok()) {
@@ -484,64 +490,13 @@ impl Router {
         decisions.collect()
     }
 
-    /// Raises a write barrier on those of `shards` that this node leads.
-    async fn pause_local_writes(
-        &self,
-        id: Uuid,
-        shards: &[ShardId],
-        deadline: Instant,
-    ) -> Result<ReadResponse> {
-        let mut answer = ReadResponse::empty();
-        let mut routes = Vec::new();
-        for shard in shards {
-            let route = self.shard_of_id(*shard)?.route();
-            if route.local_replica().is_some_and(|replica| replica.is_leader()) {
-                routes.push(Arc::clone(route));
-            } else {
-                answer.missing.push(self.missing(*shard));
-            }
-        }
-
-        let is_gate = matches!(shards, [only] if only.position() == 0);
-        let admission = if is_gate { Admission::Wait } else { Admission::Reject };
-        pause_writes(&routes, id, admission, deadline).await?;
-        Ok(answer)
-    }
-
-    /// Returns false if this node cannot run the snapshot step in `request`. Pausing writes
-    /// requires that this node leads `shard`, and taking a view during a pause requires that it
-    /// holds the write barrier. Returns true for requests that are not snapshot steps.
-    pub(super) fn may_serve(&self, request: &ReadRequest, shard: ShardId) -> bool {
-        let ReadRequest::Snapshot { id, step } = request else { return true };
-        let Ok(route) = self.shard_of_id(shard).map(Shard::route) else { return false };
-        match step {
-            Step::Hold => route.local_replica().is_some_and(|replica| replica.is_leader()),
-            Step::Take { held: true } => route.barrier().is_held_by(*id),
-            _ => true,
-        }
-    }
-
-    /// Takes a point-in-time view of each local replica in `handles`. If writes were paused for the
-    /// snapshot (`held` is true), also releases its write barriers.
-    ///
-    /// # Errors
-    ///
-    /// NO_QUORUM if a barrier has expired or this node has lost the leadership.
+    /// Takes a point-in-time view of each local replica in `handles`.
     pub(super) fn take_local_views(
         &self,
         id: Uuid,
-        held: bool,
         handles: &[(ShardId, ReadHandle)],
     ) -> Result<Vec<(ShardId, ViewInfo)>> {
-        let taken = handles.iter().map(|(shard, handle)| {
-            let taken = handle.keep_view(id)?;
-            if held && !self.shard_of_id(*shard)?.route().barrier().release(id) {
-                let message = "writes resumed before the shard's snapshot was taken";
-                return Err(Error::new(Reason::NoQuorum, message));
-            }
-            Ok((*shard, taken))
-        });
-        let taken = taken.collect();
+        let taken = handles.iter().map(|(shard, it)| Ok((*shard, it.keep_view(id)?))).collect();
         self.enforce_memory_limit();
         taken
     }

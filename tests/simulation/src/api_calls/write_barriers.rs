@@ -9,11 +9,13 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::sim_nodes::{Nodes, run, split};
+use crate::cluster::{ClusterStateLeaderZonesExt as _, Zone};
 use crate::db::node::{Admission, PAUSE_MAX, ShardRoute, pause_writes};
 use crate::error::{Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::raft::types::GroupId;
-use crate::sim::{PATIENCE, Shape, Weather};
+use crate::sim::{PATIENCE, Shape, Weather, wait};
 
 /// A bound for Put latency that is far below the timeout of a barrier.
 const PUT_MAX: Duration = Duration::from_millis(100);
@@ -239,4 +241,71 @@ fn unreachable_leader_costs_one_timeout_and_snapshots_resume_promptly() {
         let snapshot = nodes.snapshot(0).await;
         assert!(snapshot < PUT_MAX, "{snapshot:?}");
     });
+}
+
+/// Returns by how much snapshots and backups at `coordinator` delay a put, in round trips of 150 ms.
+async fn stall_in_round_trips(nodes: &Nodes, coordinator: usize) -> f64 {
+    const ROUND_TRIP: Duration = Duration::from_millis(150);
+    for (first, second) in [(0, 1), (0, 2), (1, 2)] {
+        nodes.cluster.network.set_distance(first, second, ROUND_TRIP / 2);
+    }
+    sleep(Duration::from_secs(3)).await;
+    let ((), undisturbed) = nodes.measure(sleep(Duration::from_secs(1))).await;
+
+    let cuts = async {
+        for phase_ms in (0..300).step_by(30) {
+            sleep(Duration::from_millis(2_000 + phase_ms)).await;
+            assert!(nodes.snapshot(coordinator).await < 8 * ROUND_TRIP, "it needed a retry");
+            sleep(Duration::from_secs(2)).await;
+            assert!(nodes.backup(coordinator).await < 8 * ROUND_TRIP, "it needed a retry");
+        }
+    };
+    let ((), impact) = nodes.measure(cuts).await;
+
+    let stall = impact.slowest_put.saturating_sub(undisturbed.slowest_put);
+    println!("the stall is {stall:?}");
+    stall.div_duration_f64(ROUND_TRIP)
+}
+
+/// The gate is paused one round trip before the other shards.
+#[test]
+fn distant_coordinator_pauses_no_shard_for_more_than_two_round_trips() {
+    run(split(3, 3), async |nodes| assert!(stall_in_round_trips(nodes, 1).await < 2.2));
+}
+
+#[test]
+fn coordinator_in_the_leaders_zone_does_not_stall_writes() {
+    run(Shape { zones: &["a", "b", "c"], ..split(3, 3) }, async |nodes| {
+        let cluster = &nodes.cluster;
+        let coordinator = cluster.nodes_in("a")[0];
+        let node = cluster.running(0).expect("it is up").node;
+        let change = node.meta().change(|state| state.set_leader_zones(vec![Zone("a".into())]));
+        change.await.expect("a known zone");
+        let has_moved = || cluster.groups().all(|it| cluster.leader(it) == Some(coordinator));
+        wait("the leaders move", has_moved).await;
+
+        assert!(stall_in_round_trips(nodes, coordinator).await < 0.2);
+    });
+}
+
+#[test]
+fn deposed_leaders_take_no_snapshot_and_no_backup() {
+    let assert_success = |expected: bool| {
+        run(split(3, 2), async |nodes| {
+            for shard in 0..2 {
+                let route = nodes.leader_route(shard);
+                route.move_leader(nodes.cluster.name(0)).await.expect("node 0 takes over");
+                nodes.put(shard).await;
+            }
+
+            nodes.cluster.network.isolate(0);
+            let snapshot = Box::pin(nodes.routers[0].snapshot(Instant::now() + PAUSE_MAX));
+            assert_eq!(snapshot.await.is_ok(), expected);
+            let cut = timeout(6 * PAUSE_MAX, Box::pin(nodes.agents[0].cut())).await;
+            assert_eq!(cut.is_ok_and(|cut| cut.is_ok()), expected);
+        });
+    };
+
+    assert_success(false);
+    injected_bugs::with(Bug::UnconfirmedCut, || assert_success(true));
 }

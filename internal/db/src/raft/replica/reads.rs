@@ -23,7 +23,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
 use crate::prelude::*;
 use crate::raft::message::{Rejection, Reply, Request};
-use crate::raft::types::{LogId, ReplicaId};
+use crate::raft::types::{LeaderId, LogId, ReplicaId};
 
 impl Replica {
     /// Returns true if this replica may serve a read. `stale` is true if the read need not be
@@ -262,5 +262,46 @@ impl Replica {
         let message =
             format!("{}: the replica on this node lags behind the other replicas", self.group);
         Error::new(Reason::NotServing, message)
+    }
+}
+
+/// A read at a leader whose leadership is not confirmed yet.
+#[must_use = "the read is linearizable only after its confirmation"]
+pub struct UnconfirmedRead(Option<LeaderId>);
+
+/// ReadIndex in the opposite order: the leader reads first, and then confirms its leadership. A
+/// write barrier can therefore end before the round trip to the quorum.
+#[easy_ext::ext(ReplicaDeferredReadExt)]
+pub impl Replica {
+    /// Waits until this leader has applied everything that it has committed. A new leader does not
+    /// know its commit index yet, and runs [`Replica::confirm`] instead.
+    ///
+    /// # Errors
+    ///
+    /// As [`Replica::confirm`].
+    async fn begin_deferred_read(&self) -> Result<UnconfirmedRead> {
+        let claim = if self.is_alone() { None } else { self.claim() };
+        let Some(claim) = claim else {
+            return self.confirm().await.map(|()| UnconfirmedRead(None));
+        };
+
+        self.check_alive()?;
+        self.wait_applied(Some(claim.committed)).await?;
+        Ok(UnconfirmedRead(Some(claim.vote.leader_id)))
+    }
+
+    /// Confirms that no other leader had committed anything when `read` began.
+    ///
+    /// # Errors
+    ///
+    /// NO_QUORUM if the leader has changed since, and the errors of [`Replica::confirm`].
+    async fn confirm_deferred_read(&self, read: UnconfirmedRead) -> Result<()> {
+        let Some(leader) = read.0 else { return Ok(()) };
+        if injected_bugs::is(Bug::UnconfirmedCut) {
+            return Ok(());
+        }
+
+        self.confirm().await?;
+        if self.leader_term() == Some(leader) { Ok(()) } else { Err(self.no_quorum()) }
     }
 }
