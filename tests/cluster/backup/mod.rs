@@ -5,6 +5,7 @@ pub(crate) mod faults;
 mod final_point;
 pub(crate) mod jobs;
 mod leases;
+mod lost_region;
 mod node_copy;
 pub(crate) mod recovery;
 mod resharded;

@@ -21,7 +21,7 @@ const BALANCE: i64 = 100;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The acknowledgement time of each transfer.
-type Transfers = Arc<Mutex<Vec<u64>>>;
+pub(super) type Transfers = Arc<Mutex<Vec<u64>>>;
 
 fn now_ms() -> u64 {
     SystemClock.now().as_millis()
@@ -32,7 +32,7 @@ fn account(number: u64) -> String {
 }
 
 /// Moves money between accounts, and counts each transfer in the same transaction.
-async fn transfer(client: Client, transfers: Transfers) {
+pub(super) async fn transfer(client: Client, transfers: Transfers) {
     loop {
         let number = transfers.lock().len() as u64;
         let add = |key: String, by: i64| json!({ "add": { "key": key, "by": by } });
@@ -50,12 +50,12 @@ async fn transfer(client: Client, transfers: Transfers) {
     }
 }
 
-fn json_lines(text: &str) -> Vec<Value> {
+pub(super) fn json_lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
 /// Waits until a restorable point is newer than this call, and returns its time.
-async fn next_point(site: &Site) -> u64 {
+pub(super) async fn next_point(site: &Site) -> u64 {
     let newest = || {
         let windows = json_lines(&site.run("admin", "backup list scheduled --windows -o json"));
         windows.iter().filter_map(|window| window["lastMs"].as_u64()).max().unwrap_or(0)

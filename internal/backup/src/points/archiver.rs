@@ -32,6 +32,9 @@ use crate::{Agent, BackupTarget};
 /// Interval between checks of the settings and the leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The shards often fail over together with the meta group, and a round would pause their first writes.
+const FIRST_ROUND_DELAY: Duration = Duration::from_secs(1);
+
 /// Restore points are late after three intervals and this long.
 const LATE_SLACK: Duration = Duration::from_secs(30);
 
@@ -157,10 +160,11 @@ impl Archiver {
         let mut writer = None;
         let mut backoff = BaseBackoff { requested_at: None, delay: BASE_BACKOFF[0] };
         let mut last_round = None::<Instant>;
+        let first_round = Instant::now() + FIRST_ROUND_DELAY;
 
         while let Some(settings) = self.agent.led_settings() {
-            let wait = last_round
-                .map_or(Duration::ZERO, |at| settings.interval().saturating_sub(at.elapsed()));
+            let next_round = last_round.map_or(first_round, |at| at + settings.interval());
+            let wait = next_round.saturating_duration_since(Instant::now());
             let flushes = std::mem::take(&mut *self.agent.archiver().flushes.lock());
             if flushes.is_empty() && !wait.is_zero() {
                 let requested = self.agent.archiver().flush_requested.notified();

@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use super::clocks::{PointClocks, PointSwitch};
 use super::history::WriterId;
+use super::users::PointUsers;
 use crate::cluster::{IndexCatalog, QuotaCatalog};
 use crate::error::{Error, Reason, Result};
 use crate::manifest::{seal, unseal};
@@ -94,6 +95,9 @@ pub(super) struct PointManifest {
     /// The cluster's quotas.
     #[serde(default, skip_serializing_if = "QuotaCatalog::is_unused")]
     pub(super) quotas: QuotaCatalog,
+    /// The cluster's users, or `None` if a release before 0.7.0 wrote the point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) users: Option<PointUsers>,
     /// The node that wrote the point, with its host and data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<String>,

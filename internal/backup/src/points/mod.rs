@@ -13,6 +13,7 @@
 //! | file names, manifests and segments | `format` |
 //! | restorable windows, selection by time, and retention | `index` |
 //! | writing one point | `writer`, which reads a `snapshot` and stores `segments` |
+//! | roles, users and tokens | `users` |
 //! | crossing a resharding | `retired_keys` finds the changes, and `clocks` converts expiry times |
 //! | copies of a cluster in one target | `divergence` detects them, and `history` selects one |
 //! | the node's background task, and its status | `archiver` |
@@ -38,6 +39,7 @@ mod segments;
 #[cfg(any(test, feature = "simulation"))]
 pub mod simulated;
 mod snapshot;
+mod users;
 mod verify;
 mod writer;
 

@@ -20,6 +20,7 @@ use super::history::WriterId;
 use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS};
 use super::segments::SegmentWriter;
 use super::snapshot::{PointSnapshot, Reads};
+use super::users::PointUsers;
 use crate::cluster::{
     BaseRecords as _, ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, IndexCatalog,
     QuotaCatalog, SwitchRecord,
@@ -83,6 +84,7 @@ pub(super) struct Round {
     base: Option<(Base, u64)>,
     indexes: Option<IndexCatalog>,
     quotas: QuotaCatalog,
+    users: PointUsers,
 }
 
 impl Drop for PointWriter {
@@ -166,11 +168,13 @@ impl PointWriter {
         let snapshot = self.reads.snapshot().await?;
         let indexes = self.index_catalog()?;
         let quotas = self.quota_catalog()?;
+        // After the snapshot, so that a point has every revocation that preceded one of its writes.
+        let users = PointUsers::current(&self.reads).await?;
 
         // Read the clock afterwards, so that a point contains nothing later than its time.
         let earliest_ms = self.head.as_ref().map_or(1, |head| head.name.time_ms + 1);
         let time_ms = self.clock.now().as_millis().max(earliest_ms);
-        Ok(Some(Round { snapshot, time_ms, base, indexes, quotas }))
+        Ok(Some(Round { snapshot, time_ms, base, indexes, quotas, users }))
     }
 
     /// Stores the point of `round`, and returns its name.
@@ -251,7 +255,7 @@ impl PointWriter {
         Ok(state.map(|state| state.quotas().clone()).unwrap_or_default())
     }
 
-    /// True if the last point is recent, and neither a change log nor a catalog has changed since.
+    /// True if the last point is recent, and no change log, catalog or user has changed since.
     async fn is_idle(&self, now_ms: u64) -> Result<bool> {
         let is_recent = |head: &&PointManifest| now_ms < head.name.time_ms + IDLE_INTERVAL_MS;
         let Some(head) = self.head.as_ref().filter(is_recent) else { return Ok(false) };
@@ -261,6 +265,7 @@ impl PointWriter {
         if lacks_point
             || head.indexes != self.index_catalog()?
             || head.quotas != self.quota_catalog()?
+            || !PointUsers::current(&self.reads).await?.are_in(head)
         {
             return Ok(false);
         }
@@ -347,6 +352,7 @@ impl PointWriter {
             segments: Vec::new(),
             indexes: round.indexes.clone(),
             quotas: round.quotas.clone(),
+            users: Some(round.users.clone()),
             origin: Some(self.origin.clone()),
             gap_cause: None,
         };
@@ -417,8 +423,12 @@ impl PointWriter {
             next.depth = depth + 1;
         }
 
-        // A restore reads only the points after the anchor, so a new base needs all leases.
+        // A restore reads only the points after the anchor, so a new base needs the users and all
+        // leases.
         let has_new_base = next.base != head.base;
+        if let Some(users) = next.users.as_mut().filter(|it| !has_new_base && it.are_in(head)) {
+            users.omit_document();
+        }
         for (position, shard) in next.shards.iter_mut().enumerate() {
             let has_changed = if switches.is_empty() {
                 shard.summary.lease_hash != head.shards[position].summary.lease_hash

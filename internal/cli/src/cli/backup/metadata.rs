@@ -36,17 +36,18 @@ pub(super) struct MetadataPlan {
 }
 
 impl MetadataPlan {
-    /// Plans to restore `parts` of the backup `name`, and checks that the cluster accepts them.
+    /// Plans to restore `parts` of a backup, and checks that the cluster accepts them. `source` has
+    /// the options that select the backup or restore point, for hints.
     pub(super) async fn new(
         client: &Client,
-        name: &str,
+        source: &str,
         manifest: &BackupManifest,
         parts: &[Part],
     ) -> Result<Self> {
         let current = SavedSettings::of_cluster(client).await?;
         let mut plan = Self::default();
-        plan.add_users(name, manifest.users.as_ref(), parts.contains(&Part::Users));
-        plan.add_settings(name, manifest.settings(), &current, parts.contains(&Part::Schedule));
+        plan.add_users(source, manifest.users.as_ref(), parts.contains(&Part::Users));
+        plan.add_settings(source, manifest.settings(), &current, parts.contains(&Part::Schedule));
         if plan.restored.is_empty() {
             return Ok(plan);
         }
@@ -61,7 +62,7 @@ impl MetadataPlan {
         }
     }
 
-    fn add_users(&mut self, name: &str, saved: Option<&Document>, is_requested: bool) {
+    fn add_users(&mut self, source: &str, saved: Option<&Document>, is_requested: bool) {
         let Some(saved) = saved else {
             if is_requested {
                 print_message("the backup has no users, so the cluster keeps its own");
@@ -79,7 +80,7 @@ impl MetadataPlan {
             self.restored.push(("users", description));
         } else {
             let warning = format!(
-                "{description}; this cluster may accept certificates that were disabled or revoked; to restore the users, run `kvstore backup restore TARGET --name {name} --only users`"
+                "{description}; this cluster may accept certificates that were disabled or revoked; to restore the users, run `kvstore backup restore TARGET {source} --only users`"
             );
             self.left_out.push(("users", warning));
         }
@@ -87,7 +88,7 @@ impl MetadataPlan {
 
     fn add_settings(
         &mut self,
-        name: &str,
+        source: &str,
         saved: Option<&SavedSettings>,
         current: &SavedSettings,
         is_requested: bool,
@@ -103,7 +104,7 @@ impl MetadataPlan {
                 if (current.schedule(), current.continuous()) != (Some(schedule), continuous) =>
             {
                 let warning = format!(
-                    "the backup schedule; to restore it, run `kvstore backup restore TARGET --name {name} --only schedule`"
+                    "the backup schedule; to restore it, run `kvstore backup restore TARGET {source} --only schedule`"
                 );
                 self.left_out.push(("schedule", warning));
             }

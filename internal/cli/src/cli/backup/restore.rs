@@ -221,9 +221,9 @@ impl Restore {
         let prefix = self.prefix.clone().or(self.all.then(String::new));
         let mut metadata = MetadataPlan::default();
         if prefix.is_none() && !self.give_up {
-            let manifest = backup::read_manifest(&target, &source.backup).await?;
+            let manifest = source.manifest(&target).await?;
             let parts = if self.only.is_empty() { &self.with } else { &self.only };
-            metadata = MetadataPlan::new(&client, &source.backup, &manifest, parts).await?;
+            metadata = MetadataPlan::new(&client, &source.options(), &manifest, parts).await?;
         }
 
         let mut object = source.describe();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use crate::access::Document;
 use crate::backup::points::{DataVersion, PointIndex, PointName, RestoreTime, format_time};
 use crate::backup::{self, BackupManifest, BackupTarget, Progress, VerifiedBackup};
 use crate::cli::backup::points::duration;
@@ -29,7 +30,7 @@ impl RestoreSource {
         let base = index.base_of(target, point).await?;
         if let Some(error) = &base.corruption {
             print_message(&format!(
-                "warning: users and the schedule are read from the earlier backup {}: {}",
+                "warning: the schedule is read from the earlier backup {}: {}",
                 base.name(),
                 error.message()
             ));
@@ -147,6 +148,32 @@ impl RestoreSource {
         }
 
         Self::point(target, index, point).await
+    }
+
+    /// Returns the backup's manifest. Its users are those of the restore point, if there is one.
+    pub(super) async fn manifest(&self, target: &BackupTarget) -> Result<BackupManifest> {
+        let mut manifest = backup::read_manifest(target, &self.backup).await?;
+        let Some((index, point)) = &self.point else { return Ok(manifest) };
+
+        match index.users_at(target, *point).await? {
+            Some(users) => manifest.users = Some(users).filter(|it| *it != Document::default()),
+            None if manifest.users.is_some() => print_message(&format!(
+                "warning: an earlier release wrote this point, so the users are those of the backup {}; repeat later revocations",
+                self.backup
+            )),
+            None => {}
+        }
+        Ok(manifest)
+    }
+
+    /// Returns the options of `backup restore` that select this source.
+    pub(super) fn options(&self) -> String {
+        match &self.point {
+            Some((index, point)) => {
+                format!("--at {} --cluster {}", format_time(point.time_ms), index.cluster)
+            }
+            None => format!("--name {}", self.backup),
+        }
     }
 
     /// Verifies all files, and opens them.
