@@ -14,7 +14,7 @@ pub use super::leases::timers::maintain_leases;
 use crate::cluster::{Capability, VersionGate as _};
 use crate::node::Node;
 use crate::prelude::*;
-use crate::shard::ChangeLogLimits;
+use crate::shard::{ChangeLogLimits, Shard};
 use crate::telemetry::Metrics;
 
 /// Interval between checks for expired keys. A key is removed well within a second of expiring.
@@ -25,6 +25,9 @@ const HISTORY_TICK: Duration = Duration::from_secs(1);
 
 /// Interval between checks for transactions whose coordinator has died.
 const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
+
+/// The same interval during a failover, when clients are already retrying the orphaned transactions.
+const ELECTION_TICK: Duration = Duration::from_millis(40);
 
 /// Returns all background tasks. `node` is set once the node has joined its cluster.
 ///
@@ -104,9 +107,18 @@ pub async fn maintain_change_logs(
 pub async fn resolve_orphaned_transactions(router: Router, stopping: CancellationToken) {
     let mut ticks = interval(TRANSACTIONS_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        let _ = stopping.run_until_cancelled(router.end_left_transactions()).await;
-    }
+
+    let resolve = async {
+        loop {
+            if router.shards().iter().any(Shard::is_failing_over) {
+                sleep(ELECTION_TICK).await;
+            } else {
+                ticks.tick().await;
+            }
+            router.end_left_transactions().await;
+        }
+    };
+    stopping.run_until_cancelled(resolve).await;
 }
 
 /// Periodically advances the replicated clock of each shard in which a key is due to expire. Keys

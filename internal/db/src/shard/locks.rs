@@ -7,6 +7,7 @@ use super::{ReadHandle, Shard};
 use crate::command::TxnId;
 use crate::error::Result;
 use crate::raft::Replica;
+use crate::raft::replica::Leader;
 use crate::state_machine::locks::{
     Decision, Lock, PreparedTxn, decided_before, decision_of, lock_of, locks_in, prepared_before,
 };
@@ -82,19 +83,35 @@ impl ReadHandle {
 
 impl Shard {
     /// Returns the prepared transactions whose coordinators appear to have failed, if this node
-    /// leads the shard.
+    /// leads the shard. `is_after_election` is true for the first search of a new leader.
     ///
     /// # Errors
     ///
     /// As [`ReadHandle::locks_on`].
-    pub(crate) fn overdue(&self) -> Result<Vec<(TxnId, PreparedTxn)>> {
+    pub(crate) fn overdue(&self, is_after_election: bool) -> Result<Vec<(TxnId, PreparedTxn)>> {
         self.left(|replica| {
             let has_any = replica.state().unfinished().held > 0;
             has_any.then(|| {
                 let latency = self.route.congested_latency(CONGESTION_ALLOWANCE_MAX);
                 let allowance = (latency * CONGESTION_FACTOR).min(CONGESTION_ALLOWANCE_MAX);
-                overdue(replica, self.route.wall_clock()?, allowance)
+                overdue(replica, self.route.wall_clock()?, allowance, is_after_election)
             })
+        })
+    }
+
+    /// Returns the term in which the local replica leads, once it has applied its predecessors' locks.
+    pub(crate) fn ready_term(&self) -> Option<u64> {
+        let replica = self.route.local_replica()?;
+        replica.time_as_leader()?;
+        Some(replica.leader_term()?.term)
+    }
+
+    /// Returns true if the local replica's leader is missing or silent, or if it is a new leader itself.
+    pub(crate) fn is_failing_over(&self) -> bool {
+        self.route.local_replica().is_some_and(|replica| match replica.leader() {
+            Some(Leader::Here) => self.ready_term().is_none(),
+            Some(Leader::There(..)) => replica.is_leader_overdue(),
+            None => true,
         })
     }
 
@@ -139,14 +156,20 @@ fn overdue(
     replica: &Replica,
     wall: Timestamp,
     allowance: Duration,
+    is_after_election: bool,
 ) -> Result<Vec<(TxnId, PreparedTxn)>> {
     let (engine, now) = (replica.state().engine(), replica.now());
+    let held_min = if is_after_election { Duration::ZERO } else { LOCK_TIMEOUT_MIN };
+
     let mut overdue = Vec::new();
-    for (id, held) in prepared_before(&*engine, before(replica, LOCK_TIMEOUT_MIN), LEFT_MAX)? {
+    for (id, held) in prepared_before(&*engine, before(replica, held_min), LEFT_MAX)? {
         let lock = held.keys.first().map(|key| lock_of(&*engine, key.as_bytes())).transpose()?;
         let first_try = lock.flatten().map_or(wall, |lock| lock.first_try());
-        let held_for = now.saturating_since(held.since);
-        let tried_for = wall.saturating_since(first_try).saturating_sub(held_for);
+        let age = wall.saturating_since(first_try);
+
+        // The shard's clock may have stood still without a leader, which would look like earlier attempts.
+        let held_for = if is_after_election { age } else { now.saturating_since(held.since) };
+        let tried_for = age.saturating_sub(held_for);
         if held_for >= lock_timeout(held.keys.len(), tried_for) + allowance {
             overdue.push((id, held));
         }

@@ -95,6 +95,8 @@ pub(in crate::router) struct Transactions {
     followed: Mutex<BTreeMap<ShardId, Vec<TxnId>>>,
     /// When each shard may next be scanned for orphaned commit records.
     pub(super) next_decision_scans: Mutex<BTreeMap<ShardId, Instant>>,
+    /// The terms of the shards that this node led at the last search for orphans.
+    pub(super) searched_terms: Mutex<BTreeMap<ShardId, u64>>,
 }
 
 impl Transactions {

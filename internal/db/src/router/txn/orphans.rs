@@ -1,6 +1,7 @@
 //! Recovery of orphaned cross-shard transactions, whose coordinator died or could not reach a
 //! shard. Each shard's leader resolves the orphans in its shard.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -38,12 +39,21 @@ impl Router {
         let followed = self.txns.take_finished().into_iter();
         // If this fails, the primary shard's leader deletes the decisions later.
         join_all(followed.map(|(home, ids)| self.forget(home, ids, deadline))).await;
+
+        // The coordinators of a new leader's locks have probably failed with its predecessor.
+        let led = self.shards().iter().filter_map(|shard| Some((shard.id(), shard.ready_term()?)));
+        let terms: BTreeMap<_, _> = led.collect();
+        let earlier = std::mem::replace(&mut *self.txns.searched_terms.lock(), terms.clone());
+        let is_new =
+            |id: ShardId| terms.get(&id).is_some_and(|term| earlier.get(&id) != Some(term));
+
+        let deadline = Instant::now() + WITHIN;
         let unfinished = self.shards().iter().filter(|shard| shard.has_unfinished());
-        join_all(unfinished.map(|shard| self.resolve_orphans_in(shard, deadline))).await;
+        join_all(unfinished.map(|it| self.resolve_orphans_in(it, is_new(it.id()), deadline))).await;
     }
 
-    async fn resolve_orphans_in(&self, shard: &Shard, deadline: Instant) {
-        let found = shard.overdue().and_then(|held| {
+    async fn resolve_orphans_in(&self, shard: &Shard, is_after_election: bool, deadline: Instant) {
+        let found = shard.overdue(is_after_election).and_then(|held| {
             let decided = self.orphaned_decisions(shard)?;
             Ok((held, decided))
         });
