@@ -7,7 +7,9 @@
 //!
 //! A round starts as soon as the previous round has completed, so a single client never waits. It
 //! also starts once the previous round has taken its usual time, or [`INTERVAL_MAX`], so that a
-//! shard without a quorum does not block the others and a slow network stays pipelined.
+//! shard without a quorum does not block the others and a slow network stays pipelined. A round with
+//! few commands delays the next one only briefly, because there is little to batch, and a write to a
+//! distant quorum would otherwise wait for much of a second round trip.
 //!
 //! A node that leads several shards still gets small entries that way, because the shards divide the
 //! commands. If the node is also congested, it **lingers**: it delays the next round to collect more
@@ -31,6 +33,9 @@ use crate::raft::types::NodeName;
 
 /// The longest time for which an unfinished round delays the next round.
 const INTERVAL_MAX: Duration = Duration::from_millis(20);
+
+/// The same after a round with fewer than [`LINGER_COMMANDS_MIN`] commands.
+const LIGHT_INTERVAL_MAX: Duration = Duration::from_millis(4);
 
 /// The longest time between the starts of two rounds on a congested node.
 const LINGER_MAX: Duration = Duration::from_millis(100);
@@ -95,6 +100,8 @@ struct State {
     started: Option<Instant>,
     /// The batches of the current round that have no response yet.
     pending: usize,
+    /// The commands of the current round, whether proposed or forwarded.
+    commands: usize,
     /// The moving average of the time from sending a batch to its response.
     latency: Duration,
     latency_min: Option<Duration>,
@@ -113,7 +120,8 @@ struct ProposedEntries {
 
 impl State {
     fn interval(&self) -> Duration {
-        self.latency.min(INTERVAL_MAX)
+        let is_light = self.commands < LINGER_COMMANDS_MIN;
+        self.latency.min(if is_light { LIGHT_INTERVAL_MAX } else { INTERVAL_MAX })
     }
 
     /// Returns how long after the start of the current round the next round starts at the earliest.
@@ -172,6 +180,7 @@ impl Pacer {
             state.round += 1;
             state.started = Some(Instant::now());
             state.pending = 0;
+            state.commands = 0;
             state.last_linger = state.linger();
             state.proposed = ProposedEntries::default();
             self.changed.notify_waiters();
@@ -179,9 +188,10 @@ impl Pacer {
     }
 
     /// Counts a batch as part of the current round, until the returned guard is dropped.
-    pub(super) fn track(self: Arc<Self>) -> InFlight {
+    pub(super) fn track(self: Arc<Self>, commands: usize) -> InFlight {
         let mut state = self.state.lock();
         state.pending += 1;
+        state.commands += commands;
         let round = state.round;
         drop(state);
         InFlight { pacer: self, round, sent: Instant::now() }
@@ -194,14 +204,15 @@ impl Pacer {
         state.proposed.commands += commands;
         state.proposed.bytes += bytes;
         drop(state);
-        self.track()
+        self.track(commands)
     }
 
     /// Returns the time within which the next round is expected under load.
     pub(super) fn next_round_within(&self) -> Duration {
         let state = self.state.lock();
         // A round can start late, so allow for a further interval.
-        state.interval().max(state.last_linger) + state.interval()
+        let interval = state.latency.min(INTERVAL_MAX);
+        interval.max(state.last_linger) + interval
     }
 }
 
@@ -236,7 +247,7 @@ mod tests {
     /// Sends one batch that takes `latency`, and returns when it was sent.
     async fn send(pacer: &Arc<Pacer>, latency: Duration) -> Instant {
         pacer.next_round().await;
-        let batch = Arc::clone(pacer).track();
+        let batch = Arc::clone(pacer).track(LINGER_COMMANDS_MIN);
         sleep(latency).await;
         batch.sent
     }
@@ -256,6 +267,15 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(Instant::now(), send(&pacer, MILLISECOND).await);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn light_round_to_a_distant_quorum_delays_the_next_one_briefly() {
+        let pacer = slow_pacer().await;
+        pacer.next_round().await;
+        let light = Arc::clone(&pacer).track(1);
+
+        assert_eq!(send(&pacer, MILLISECOND).await - light.sent, LIGHT_INTERVAL_MAX);
     }
 
     #[tokio::test(start_paused = true)]
