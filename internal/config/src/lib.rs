@@ -28,6 +28,7 @@ mod environment;
 mod etcd;
 mod explicit;
 mod files;
+mod heartbeat;
 mod json;
 mod keys;
 mod layers;
@@ -242,13 +243,13 @@ pub fn load_settings(sources: &Sources) -> Result<NodeSettings, ConfigError> {
     traces::resolve(&mut settings.base.traces, &mut values, sources, &mut warnings);
 
     let is_set = |key: &str| row(key).is_some_and(|index| last.contains_key(&Target::Key(index)));
-    for DerivedSetting { key, text, origin } in
-        memory::derive_budgets(&settings.base, sources.memory, is_set)
-    {
+    let budgets = memory::derive_budgets(&settings.base, sources.memory, is_set);
+    let heartbeat = heartbeat::derive(&settings.base, is_set);
+    for DerivedSetting { key, text, origin } in budgets.into_iter().chain(heartbeat) {
         let index = row(key).expect("the table has the key");
         KEYS[index]
             .apply(&mut settings, &text)
-            .expect("budgets are within the bounds of their keys");
+            .expect("derived values are within the bounds of their keys");
         let setting = Setting { key: key.to_owned(), value: text, origin, ignored: None };
         values.insert(Target::Key(index), setting);
     }

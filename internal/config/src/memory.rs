@@ -63,7 +63,7 @@ impl Memory {
     }
 }
 
-/// A setting that is derived from the available memory.
+/// A setting whose default is derived from the machine or from another setting.
 pub(super) struct DerivedSetting {
     pub(super) key: &'static str,
     pub(super) text: String,

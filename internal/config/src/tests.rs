@@ -344,6 +344,14 @@ fn an_address_has_brackets_where_it_needs_them() {
 }
 
 #[test]
+fn default_heartbeat_interval_fits_a_short_election_timeout() {
+    for (timeout, interval) in [("450ms", "150ms"), ("400ms", "100ms"), ("50ms", "12ms")] {
+        let loaded = World::with(&format!("kvstore.raft.election-timeout: {timeout}")).load();
+        assert_eq!(shown(&loaded, "kvstore.raft.heartbeat-interval").0, interval);
+    }
+}
+
+#[test]
 fn combinations_that_cannot_work_are_refused() {
     for (yaml, refusal) in [
         (

@@ -23,7 +23,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.raft.heartbeat-interval",
         "150ms",
-        "time between a leader's heartbeats",
+        "time between a leader's heartbeats; if the election timeout is below 450ms, the default is a quarter of it",
         Kind::Duration(10, MINUTE, |s, v| s.base.raft.heartbeat_interval = v),
     ),
     key(
