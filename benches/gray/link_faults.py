@@ -1,6 +1,7 @@
 """Faults of the links between nodes. Each fault raises `Failure` if it did not take effect."""
 
 import fcntl
+import itertools
 import json
 import os
 import select
@@ -21,7 +22,7 @@ Link = tuple[Node, Node]
 TUNSETIFF = 0x4004_54CA
 IFF_TUN = 0x0001
 IFF_NO_PI = 0x1000
-RELAY_TABLE = 100
+RELAY_TABLES = itertools.count(100)
 RELAY_PACKETS_MAX = 10_000
 
 
@@ -84,14 +85,16 @@ def relay(device: int, delay: float, stop: threading.Event) -> None:
 @contextmanager
 def delayed(network: Network, links: list[Link], round_trip: float) -> Iterator[None]:
     delay = round_trip / 2
+    table = next(RELAY_TABLES)
+    name = f"relay{table}"
     with ExitStack() as stack:
         device = network.router.call(lambda: os.open("/dev/net/tun", os.O_RDWR))
         stack.callback(os.close, device)
-        fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"relay", IFF_TUN | IFF_NO_PI))
-        network.router.ip("link set dev relay up", f"route add default dev relay table {RELAY_TABLE}")
+        fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TUN | IFF_NO_PI))
+        network.router.ip(f"link set dev {name} up", f"route add default dev {name} table {table}")
 
         stack.enter_context(background(lambda stop: relay(device, delay, stop)))
-        stack.enter_context(diverted(network, links, f"table {RELAY_TABLE}"))
+        stack.enter_context(diverted(network, links, f"table {table}"))
         yield
 
         for source, target in both_directions(links):

@@ -17,7 +17,8 @@ ROUND_TRIP = 0.3
 # Alarms are raised with a delay, so doctor has this many seconds from the fault to name a link.
 DIAGNOSIS_TIMEOUT = 45
 # Packet loss delays only some requests, so it takes this many more seconds to detect.
-LOSS_DETECTION = 20
+LOSS_DETECTION = 5
+EQUAL_LOSS_SECONDS = 65
 FLAPS = 4
 FLAP_PERIOD = 11
 FLAP_SECONDS = 3
@@ -96,7 +97,7 @@ def all_lossy(testbed: Testbed) -> Iterator[Measurement]:
 
     testbed.start_monitor(testbed.nodes)
     with lossy(testbed.network, list(itertools.permutations(testbed.nodes, 2)), 10):
-        testbed.sleep_until(DIAGNOSIS_TIMEOUT + LOSS_DETECTION)
+        testbed.sleep_until(EQUAL_LOSS_SECONDS)
         yield at_most("leader changes", testbed.monitor.leaders.changes, 0, decimals=0)
 
 

@@ -75,6 +75,8 @@ pub enum Bug {
     CopyOnce,
     /// A multi-shard backup starts without a write barrier.
     NoWriteBarrier,
+    /// A snapshot or backup does not confirm that its shards' leaders were current.
+    UnconfirmedCut,
     /// A range delete does not count the bytes of rows that were written earlier in the same chunk
     /// (a group of log entries that are applied together).
     ChunkDependentDelete,
@@ -170,6 +172,10 @@ pub enum Bug {
     HintWithoutQuorum,
     /// Crash hints about a peer still count after one of them was false.
     RepeatedFalseHint,
+    /// A peer's silence still counts after it has caused a premature election.
+    RepeatedShortSilence,
+    /// A forwarded request waits for a silent node although another node leads.
+    AwaitedSilentNode,
     /// Every degraded node turns its clients away, however mild its fault and however few remain.
     EagerWithdrawal,
     /// A leadership transfer starts although entries are still in flight to the successor.

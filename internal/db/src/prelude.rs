@@ -46,6 +46,7 @@ pub use crate::raft::replica::clock_sync::ReplicaClockSyncExt;
 pub use crate::raft::replica::degraded::ReplicaDegradedExt;
 pub use crate::raft::replica::full_disks::ReplicaFullDisksExt;
 pub use crate::raft::replica::inbound::ReplicaInboundExt;
+pub use crate::raft::replica::reads::ReplicaDeferredReadExt;
 pub use crate::raft::replica::snapshot_priority::ReplicaSnapshotPriorityExt;
 pub use crate::raft::replica::status::ReplicaStatusExt;
 pub use crate::raft::replica::transfer::ReplicaTransferExt;

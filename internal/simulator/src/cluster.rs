@@ -36,7 +36,7 @@ use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::{Clock, Timestamp};
 use crate::wal::{Background, Level};
 use kvstore_internal_core::cluster::{
-    ClusterState, JoiningNode, KeyGroups, Release, Settings, ShardLayout,
+    ClusterState, JoiningNode, KeyGroups, Release, Settings, ShardLayout, Zone,
 };
 
 /// The log size in bytes up to which a new replica catches up from log entries instead of a
@@ -84,12 +84,19 @@ pub struct Shape {
     pub version_max: Option<u32>,
     /// The key group rule of a cluster that is split from the start.
     pub key_groups: Option<KeyGroups>,
+    /// The zones of the nodes n1, n2 and so on. Further nodes have none.
+    pub zones: &'static [&'static str],
 }
 
 impl Shape {
     /// The number of initial members plus spares.
     pub const fn nodes(&self) -> usize {
         self.founders + self.spares
+    }
+
+    fn zone_of(&self, node: &NodeName) -> Option<Zone> {
+        let (_, zone) = (1..).zip(self.zones).find(|(number, _)| node.0 == format!("n{number}"))?;
+        Some(Zone((*zone).to_owned()))
     }
 }
 
@@ -278,6 +285,13 @@ impl Cluster {
         self.standing(|standing| matches!(standing, Standing::Founder | Standing::Joined(_)))
     }
 
+    /// The nodes of a zone.
+    pub fn nodes_in(&self, zone: &str) -> Vec<NodeIndex> {
+        let is_inside =
+            |node: &NodeIndex| self.shape.zone_of(self.name(*node)).is_some_and(|it| it.0 == zone);
+        (0..self.shape.nodes()).filter(is_inside).collect()
+    }
+
     /// The nodes that may join.
     pub fn spares(&self) -> Vec<NodeIndex> {
         self.standing(|standing| standing == Standing::Spare)
@@ -321,7 +335,8 @@ impl Cluster {
         let directory = newcomer.incarnation.0.as_u128() + self.members.lock()[index].lost_disks;
         let incarnation = kvstore_internal_core::cluster::Incarnation(Uuid::from_u128(directory));
         let program = Some(Release::this(self.members.lock()[index].version_max));
-        JoiningNode { incarnation, program, ..newcomer }
+        let zone = self.shape.zone_of(self.name(index));
+        JoiningNode { incarnation, program, zone, ..newcomer }
     }
 
     /// Gives the node a binary that supports the newest cluster version.
@@ -711,7 +726,11 @@ fn first_state(shape: &Shape, founders: &[NodeName]) -> ClusterState {
     let Shape { groups, replication_factor, .. } = *shape;
     let settings = Settings { replication_factor, replace_after_seconds: 0, ..Settings::default() };
     let program = Some(Release::this(shape.version_max));
-    let founder = |name| JoiningNode { program: program.clone(), ..newcomer(name) };
+    let founder = |name| JoiningNode {
+        program: program.clone(),
+        zone: shape.zone_of(name),
+        ..newcomer(name)
+    };
     let founders = founders.iter().map(founder).collect();
     if shape.etcd {
         assert!(shape.whole, "a cluster in etcd mode has one unsplit shard");

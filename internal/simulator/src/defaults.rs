@@ -31,6 +31,7 @@ pub fn shape() -> Shape {
         follower_reads: true,
         version_max: None,
         key_groups: None,
+        zones: &[],
     }
 }
 

@@ -102,6 +102,8 @@ struct State {
     /// The wall clock of each node that has ever started.
     clocks: BTreeMap<NodeIndex, Arc<dyn Clock>>,
     link_delays: BTreeMap<(NodeIndex, NodeIndex), Duration>,
+    /// One-way delays that are no fault, and therefore outlast [`SimNetwork::heal`].
+    distances: BTreeMap<(NodeIndex, NodeIndex), Duration>,
     packet_loss: PacketLoss,
     /// The size of the completed calls, by sender and receiver.
     delivered_bytes: BTreeMap<(NodeIndex, NodeIndex), u64>,
@@ -141,6 +143,7 @@ impl SimNetwork {
             crash_hints: BTreeMap::new(),
             clocks: BTreeMap::new(),
             link_delays: BTreeMap::new(),
+            distances: BTreeMap::new(),
             packet_loss: PacketLoss::default(),
             delivered_bytes: BTreeMap::new(),
             endpoints: BTreeMap::new(),
@@ -261,6 +264,11 @@ impl SimNetwork {
         self.state.lock().link_delays.insert((from, to), delay);
     }
 
+    /// Adds a permanent delay to each direction of the link between two nodes.
+    pub fn set_distance(&self, first: NodeIndex, second: NodeIndex, delay: Duration) {
+        self.state.lock().distances.extend([((first, second), delay), ((second, first), delay)]);
+    }
+
     /// Makes the link from `from` to `to` lose a share of its packets, which delays messages.
     pub fn set_packet_loss(&self, from: NodeIndex, to: NodeIndex, percent: u32) {
         self.state.lock().packet_loss.percent.insert((from, to), percent);
@@ -335,9 +343,10 @@ impl SimNetwork {
         let transmission = self.bandwidth.send(flow, bytes);
         let delay = {
             let state = &mut *self.state.lock();
-            let distance = state.link_delays.get(&(flow.from, flow.to)).copied();
+            let link = (flow.from, flow.to);
+            let delays = [&state.link_delays, &state.distances].map(|it| it.get(&link).copied());
             let retransmissions = state.packet_loss.delay(flow, bytes, &mut state.random);
-            distance.into_iter().chain(retransmissions).reduce(Duration::saturating_add)
+            delays.into_iter().flatten().chain(retransmissions).reduce(Duration::saturating_add)
         };
 
         (transmission.is_some() || delay.is_some()).then(|| {

@@ -78,6 +78,7 @@ impl Plan {
             follower_reads: true,
             version_max: None,
             key_groups: None,
+            zones: &[],
         };
         let load = Load {
             plain: random.random_range(2..5),

@@ -403,7 +403,7 @@ pub fn settings_change(
         _ => Ok(()),
     };
     if change == UpdateClusterSettingsRequest::default() {
-        let message = "no setting was given; set replication_factor, replace_after_seconds, moves_max, upgrade_by_hand or backups";
+        let message = "no setting was given; set replication_factor, replace_after_seconds, moves_max, upgrade_by_hand, backups or leader_zones";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     within("replication_factor", change.replication_factor, config::REPLICATION_FACTOR_MAX)?;

@@ -15,7 +15,7 @@ use crate::raft::message::{Envelope, QuiescedFollower, Reply, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};
 
 /// Coalesced heartbeats per election timeout. If one is lost, the next still arrives in time.
-const HEARTBEATS_PER_TIMEOUT: u32 = 3;
+pub(super) const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
 impl Node {
     /// Keeps the idle groups that this node leads quiesced, and wakes followers whose coalesced

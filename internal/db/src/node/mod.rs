@@ -315,6 +315,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).replicate_events())),
             run(Box::pin(Arc::clone(self).collect_lease_waivers())),
             run(Box::pin(Arc::clone(self).react_to_crash_hints())),
+            run(Box::pin(Arc::clone(self).react_to_silence())),
             run(Box::pin(Arc::clone(self).measure_workload())),
             run(Box::pin(Arc::clone(self).maintain_retired_logs())),
             run(Box::pin(Arc::clone(self).scrub_suspected_replicas())),

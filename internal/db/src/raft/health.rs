@@ -19,6 +19,7 @@ use tokio::time::Instant;
 pub(crate) use self::report::{
     Connectivity, HealthReport, LinkReport, NetworkReport, REPORTED_LINKS_MAX,
 };
+use super::suspension::SuspensionDetector;
 use super::types::NodeName;
 
 /// How long a report is valid. A node without a valid report counts as down.
@@ -182,6 +183,7 @@ pub(crate) struct HealthTable {
     peers: Mutex<BTreeMap<NodeName, (NodeHealth, Instant)>>,
     link_faults: ArcSwap<BTreeMap<NodeName, LinkFault>>,
     round_trip_allowance: Mutex<Duration>,
+    pub(crate) suspension: SuspensionDetector,
 }
 
 impl HealthTable {

@@ -42,6 +42,7 @@ mod snapshot_transfers;
 #[cfg(any(test, feature = "simulation"))]
 pub mod stalling_disk;
 pub mod state;
+mod suspension;
 #[cfg(any(test, feature = "simulation"))]
 mod test_watch;
 pub mod types;

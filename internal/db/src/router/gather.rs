@@ -328,9 +328,17 @@ impl ScatterGather<'_> {
         };
 
         // After `limit`, try another node, unless the response is in transit.
-        let answer = match route.lane_to(node)?.reply(pin!(call), limit, |_| false).await {
-            Ok(answer) => answer?,
-            Err(failure) => Err(failure),
+        let call = pin!(call);
+        let reply = route.lane_to(node)?.reply(call, limit, |_| false);
+        // Later rounds wait, in case every link is too slow for the pings.
+        let may_leave_early = self.round == 1
+            && matches!(*self.request, ReadRequest::Documents(_) | ReadRequest::Page { .. });
+        let answer = tokio::select! {
+            biased;
+            reply = reply => reply.unwrap_or_else(|failure| Ok(Err(failure)))?,
+            () = route.until_replaced(node), if may_leave_early => {
+                return Err(silent("it does not respond to pings either"));
+            }
         };
         let answer = answer.map_err(|failure| silent(&failure.to_string()))?;
         let answer =

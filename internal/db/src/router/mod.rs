@@ -299,9 +299,14 @@ impl Router {
         Command { change, request_id, attribution: self.attribution.clone() }
     }
 
-    /// Records the request id `id`. Fails if this node has seen it with a different write.
+    /// Records the request id `id`. Fails if this node has seen it with a different write, or if the
+    /// request may be older than the shards' memory of request ids.
     fn claim_id(&self, id: Option<&RequestId>, write: impl FnOnce() -> Fingerprint) -> Result<()> {
         match id {
+            Some(_) if self.base_route().has_just_resumed() => {
+                let message = "the node has just resumed after a suspension of several minutes; the request was not applied; try another node";
+                Err(Error::new(Reason::NotServing, message))
+            }
             Some(id) if !self.request_ids.claim(id, write()) => {
                 Err(rejection_error(Outcome::RequestIdReused, Some(id)))
             }

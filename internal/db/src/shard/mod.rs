@@ -119,6 +119,10 @@ pub struct ShardStatus {
 pub struct ReadHandle(Arc<Replica>);
 
 impl ReadHandle {
+    pub(crate) fn replica(&self) -> &Replica {
+        &self.0
+    }
+
     /// The sequence number of the next change in the change log; 0 if the change log has not
     /// started or its expiry index is still being backfilled.
     pub fn next_change(&self) -> u64 {

@@ -21,6 +21,7 @@ use ::http::{HeaderMap, Method, Request, StatusCode};
 use axum::body::Body;
 use futures::StreamExt as _;
 use kvstore_internal_monitoring::actuator;
+use kvstore_internal_net::compat::proto::admin::{self as released, ClusterSettings};
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde_json::Value;
@@ -45,8 +46,8 @@ use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::admin::admin_service_client::AdminServiceClient;
 use crate::proto::admin::{
-    self, AddNodeRequest, ClusterSettings, GetClusterSettingsRequest, ListNodesRequest,
-    ListNodesResponse, ListShardsRequest, MoveLeaderRequest, RemoveNodeRequest, ReplaceNodeRequest,
+    self, AddNodeRequest, GetClusterSettingsRequest, ListNodesRequest, ListNodesResponse,
+    ListShardsRequest, MoveLeaderRequest, RemoveNodeRequest, ReplaceNodeRequest,
     Shard as ShardPlace, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
@@ -168,7 +169,7 @@ impl ClusterAdmin for FakeCluster {
 
     fn change_settings(
         &self,
-        change: UpdateClusterSettingsRequest,
+        change: released::UpdateClusterSettingsRequest,
     ) -> ClusterFuture<ClusterSettings> {
         let moves_max = change.moves_max.unwrap_or(2);
         let settings = ClusterSettings { moves_max, ..self.settings().expect("it has some") };
@@ -439,23 +440,23 @@ async fn settings_are_returned_and_updated_within_their_bounds() {
     let returned =
         admin.get_cluster_settings(GetClusterSettingsRequest {}).await.expect("a response");
     assert_eq!(returned.into_inner().settings.expect("set").replace_after_seconds, 1_800);
-    let none = UpdateClusterSettingsRequest::default();
-    let moves = UpdateClusterSettingsRequest { moves_max: Some(4), ..none };
+    let none = UpdateClusterSettingsRequest::default;
+    let moves = UpdateClusterSettingsRequest { moves_max: Some(4), ..none() };
     let changed = admin.update_cluster_settings(moves).await.expect("changed").into_inner();
     assert_eq!(changed.settings.expect("set").moves_max, 4);
     assert_eq!(bench.cluster.asked().len(), 1);
     for (wrong, named) in [
-        (none, "replication_factor"),
-        (UpdateClusterSettingsRequest { replication_factor: Some(0), ..none }, "1 to 9"),
-        (UpdateClusterSettingsRequest { replication_factor: Some(10), ..none }, "1 to 9"),
-        (UpdateClusterSettingsRequest { moves_max: Some(0), ..none }, "1 to 1000"),
-        (UpdateClusterSettingsRequest { moves_max: Some(1_001), ..none }, "1 to 1000"),
+        (none(), "replication_factor"),
+        (UpdateClusterSettingsRequest { replication_factor: Some(0), ..none() }, "1 to 9"),
+        (UpdateClusterSettingsRequest { replication_factor: Some(10), ..none() }, "1 to 9"),
+        (UpdateClusterSettingsRequest { moves_max: Some(0), ..none() }, "1 to 1000"),
+        (UpdateClusterSettingsRequest { moves_max: Some(1_001), ..none() }, "1 to 1000"),
     ] {
         let refused = admin.update_cluster_settings(wrong).await.expect_err("out of bounds");
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert!(refused.message().contains(named), "{}", refused.message());
     }
-    let never = UpdateClusterSettingsRequest { replace_after_seconds: Some(0), ..none };
+    let never = UpdateClusterSettingsRequest { replace_after_seconds: Some(0), ..none() };
     admin.update_cluster_settings(never).await.expect("never is allowed");
     assert_eq!(bench.cluster.asked().len(), 1);
 }

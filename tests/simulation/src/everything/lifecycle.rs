@@ -38,6 +38,8 @@ pub(super) enum Extent {
     Continuity(Option<&'static [AimedFault]>),
     /// Like `Resharding`, but without change logs, so that only aligned clocks keep expired keys away.
     WithoutHistory(Option<&'static [AimedFault]>),
+    /// Like `Resharding`, in three regions that are cut off while the leader zones change.
+    Regions,
 }
 
 impl Extent {
@@ -108,6 +110,10 @@ impl<'a> Operator<'a> {
         | Extent::WithoutHistory(script) = extent
         {
             return Box::pin(self.reshard_repeatedly(script)).await;
+        }
+        if extent == Extent::Regions {
+            Box::pin(self.reshard_repeatedly(None)).await?;
+            return self.settle_in_first_region().await;
         }
         if extent.is_etcd() {
             let phases =

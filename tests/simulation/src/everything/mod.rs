@@ -15,6 +15,7 @@
 //! | `rolling_restart` | restarts each node as soon as the previous node is ready |
 //! | `overload` | large writes on narrow links |
 //! | `resharding` | a separate lifecycle through 1, 4, 6, 2 and 1 shards |
+//! | `regions` | leader zones, and that lifecycle while regions are cut off |
 //! | `run` | one run from start to verdict |
 //! | `degraded_node` | separate scenarios in which clients and peers avoid a degraded node |
 //! | `failover` | the latency of each kind of call while a killed leader is replaced |
@@ -35,6 +36,7 @@ mod injected_bugs;
 mod lifecycle;
 mod liveness;
 mod overload;
+mod regions;
 mod resharding;
 mod rolling_restart;
 mod run;

@@ -18,7 +18,7 @@ use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
 use super::workloads::{self, Workload};
 use super::world::World;
-use super::{Check, resharding};
+use super::{Check, regions, resharding};
 use crate::cluster::{KeyGroups, ShardLayout, VersionGate as _};
 use crate::db::node::LogLimits;
 use crate::shard::ChangeLogLimits;
@@ -73,6 +73,7 @@ pub(super) fn run_with(
             Extent::Continuity(script) => {
                 resharding::continuity::deploy(&world, seed, script.is_some())
             }
+            Extent::Regions => regions::deploy(&world, seed),
             _ if extent.is_etcd() => deploy_etcd(&world, seed),
             _ => deploy(&world, seed, extent),
         };

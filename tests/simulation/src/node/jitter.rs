@@ -143,6 +143,8 @@ async fn check_leader_yields(cluster: &Cluster) -> Check {
 #[test]
 fn leader_that_loses_packets_yields_until_it_is_repaired() {
     let check = async |cluster: &Cluster| {
+        within(20, "another node leads", || cluster.leader(GROUP).is_some_and(|it| it != 0))
+            .await?;
         check_leader_yields(cluster).await?;
         let started = Instant::now();
         for number in 0..20 {

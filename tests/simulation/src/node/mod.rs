@@ -28,6 +28,7 @@ mod resumed_copies;
 mod route_table;
 mod routes;
 mod scenarios;
+mod silence;
 mod split_space;
 mod successors;
 mod users;

@@ -1,19 +1,21 @@
-//! Fast failover: elects new leaders as soon as a quorum has evidence that a leader's process has
-//! died, instead of waiting for the election timeout. `docs/internals/failover.md` has the design.
+//! Fast failover: elects new leaders as soon as a quorum has evidence that a leader's node is
+//! down, instead of waiting for Raft's timers. `docs/internals/failover.md` has the design.
 //!
-//! The evidence is the transport's crash hint, which may be false. A node that suspects a peer
-//! (`suspicions`) polls the other voters of the groups which that peer leads. All voters derive the
-//! same candidate from the responses (`candidate`), so the vote does not split.
+//! The evidence is the transport's crash hint (`suspicions`), or an election timeout of `silence`.
+//! Either may be false. A node that suspects a peer polls the other voters of the groups which that
+//! peer leads. All voters derive the same candidate from the responses (`candidate`), so the vote
+//! does not split.
 //!
 //! Safety depends only on lease waivers (`waivers`). Any other error here costs an election, and
 //! Raft's own timers remain as the fallback.
 
 mod candidate;
 mod messages;
+mod silence;
 mod suspicions;
 mod waivers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,6 +29,7 @@ use tokio::time::{Instant, sleep};
 
 use self::candidate::{Campaign, choose_candidate};
 use self::messages::{GroupTerm, POLL, Rank, Stance, Supporter};
+use self::silence::Silences;
 use self::suspicions::{HINT_DURATION_MIN, Suspicions};
 use super::Node;
 use super::leader_placement::{Fitness, placement_position};
@@ -38,6 +41,9 @@ use crate::raft::types::NodeName;
 
 /// The shortest pause between two polls. Later pauses are a tenth of the suspicion's age.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
+
+/// The first timeout of a poll among nearby nodes.
+const POLL_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 /// Polling ends after this many election timeouts, when Raft's own timers have expired.
 const POLL_TIMEOUTS: u32 = 2;
@@ -51,6 +57,7 @@ pub(super) struct Failover {
     started: Instant,
     waives_leases: AtomicBool,
     suspicions: Mutex<Suspicions>,
+    silences: Mutex<Silences>,
 }
 
 impl Failover {
@@ -59,6 +66,7 @@ impl Failover {
             started: Instant::now(),
             waives_leases: AtomicBool::new(false),
             suspicions: Mutex::default(),
+            silences: Mutex::default(),
         }
     }
 
@@ -93,28 +101,40 @@ impl Node {
             let now = Instant::now();
             let suspects = self.failover.suspicions.lock().update(&hinted.borrow_and_update(), now);
             for suspect in suspects {
-                failovers.push(self.replace_leaders_on(suspect, now));
+                failovers.push(self.replace_crashed_leaders(suspect, now));
             }
         }
     }
 
-    /// Polls the voters of the groups that `suspect` leads, until each group has an election or the
-    /// suspicion that began at `since` ends.
-    async fn replace_leaders_on(&self, suspect: NodeName, since: Instant) {
+    async fn replace_crashed_leaders(&self, suspect: NodeName, since: Instant) {
         sleep(HINT_DURATION_MIN).await;
+        let is_suspected = || self.failover.suspected_since(&suspect) == Some(since);
+        self.replace_leaders_on(&suspect, since, &BTreeSet::new(), is_suspected).await;
+    }
+
+    /// Polls the voters of the groups that `suspect` leads, except the `absent` ones, until each group
+    /// has an election or the suspicion that began at `since` ends.
+    async fn replace_leaders_on(
+        &self,
+        suspect: &NodeName,
+        since: Instant,
+        absent: &BTreeSet<NodeName>,
+        is_suspected: impl Fn() -> bool,
+    ) {
         if !self.has_capability(Capability::FastFailover) {
             return;
         }
 
-        let is_suspected = || self.failover.suspected_since(&suspect) == Some(since);
-        let mut groups = self.followers_of(&suspect);
+        let mut groups = self.followers_of(suspect);
         while is_suspected()
             && !groups.is_empty()
             && since.elapsed() < self.settings.election_timeout * POLL_TIMEOUTS
         {
             // The timeout starts short, in case another voter is frozen, and grows for slow voters.
-            let timeout = since.elapsed() * 2 + self.health.round_trip_allowance();
-            let stances = self.poll_voters(&suspect, &groups, timeout).await;
+            let timeout =
+                POLL_TIMEOUT_MIN.max(since.elapsed() * 2) + self.health.round_trip_allowance();
+            let is_polled = |node: &NodeName| node != suspect && !absent.contains(node);
+            let stances = self.poll_voters(&groups, is_polled, timeout).await;
             if !is_suspected() {
                 return;
             }
@@ -156,8 +176,8 @@ impl Node {
     /// peer, and omits the peers that do not respond.
     async fn poll_voters(
         &self,
-        suspect: &NodeName,
         groups: &BTreeMap<GroupTerm, Arc<Replica>>,
+        is_polled: impl Fn(&NodeName) -> bool,
         timeout: Duration,
     ) -> BTreeMap<GroupTerm, Vec<Stance>> {
         let mut requests = BTreeMap::<NodeName, Vec<GroupTerm>>::new();
@@ -166,8 +186,7 @@ impl Node {
                 requests.entry(node).or_default().push(*term);
             }
         }
-        requests.remove(suspect);
-        requests.remove(self.name());
+        requests.retain(|node, _| node != self.name() && is_polled(node));
 
         let calls = requests.iter().map(|(peer, terms)| POLL.call(self, peer, terms, timeout));
         let responses = join_all(calls).await;
@@ -199,8 +218,12 @@ impl Node {
     fn supporter(&self, replica: &Replica, term: GroupTerm) -> Option<Supporter> {
         replica.check_alive().ok()?;
         let leader = replica.followed_leader().filter(|leader| *leader == term.leader())?;
-        if !injected_bugs::is(Bug::HintWithoutQuorum) {
-            self.failover.suspected_since(&replica.node_of(leader.node_id)?)?;
+        let peer = replica.node_of(leader.node_id)?;
+        let has_hint = self.failover.suspected_since(&peer).is_some()
+            || injected_bugs::is(Bug::HintWithoutQuorum);
+        let is_silent = self.failover.silences.lock().counts(&peer) && !replica.withholds_vote();
+        if !has_hint && !is_silent {
+            return None;
         }
 
         let state = self.meta.state()?;
@@ -217,7 +240,8 @@ impl Node {
             last_term: GroupTerm::new(replica.group(), last.leader_id),
             last_index: last.index,
             rank,
-            has_waiver: replica.waiver_response(leader) == Some(true)
+            // After a silence the lease has expired, and a pre-vote spares a leader that returns.
+            has_waiver: has_hint && replica.waiver_response(leader) == Some(true)
                 || injected_bugs::is(Bug::HintOverridesLease),
             withholds_vote: replica.withholds_vote(),
         })

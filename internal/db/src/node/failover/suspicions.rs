@@ -16,7 +16,7 @@ use crate::raft::types::NodeName;
 /// hints and append the leader's last entries, so that all polls have the same result.
 pub(super) const HINT_DURATION_MIN: Duration = Duration::from_millis(50);
 
-const DAMPING_PERIOD: Duration = Duration::from_mins(10);
+pub(super) const DAMPING_PERIOD: Duration = Duration::from_mins(10);
 
 /// The current and recent crash hints.
 #[derive(Default)]

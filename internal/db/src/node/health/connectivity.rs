@@ -186,7 +186,10 @@ impl LinkMonitor {
     /// Decides whether this node's whole network has much more jitter than that of a majority.
     fn assess_node_jitter(&mut self, now: Instant) {
         let jitter = median(self.working_links().map(|(_, link)| link.jitter.low));
-        self.is_jitter_outlier = jitter >= jitter_floor(&self.slowness, now)
+        let often_late = self.working_links().filter(|(_, link)| link.jitter.is_often_late).count();
+        let is_significant = jitter >= jitter_floor(&self.slowness, now)
+            || 2 * often_late > self.working_links().count();
+        self.is_jitter_outlier = is_significant
             && self.is_majority(|peer| {
                 peer.jitter.is_some_and(|other| outweighs(jitter, other, peer.round_trip))
             });

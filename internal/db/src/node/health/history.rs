@@ -59,6 +59,12 @@ impl DelayHistory {
         self.within(samples, now).next().is_some()
     }
 
+    pub(super) fn episodes_within(&self, samples: u32, now: Instant) -> usize {
+        let mut episodes: Vec<_> = self.within(samples, now).map(|it| it.episode).collect();
+        episodes.dedup();
+        episodes.len()
+    }
+
     pub(super) fn longest(&self, now: Instant) -> Duration {
         self.within(HISTORY_SAMPLES, now).map(|it| it.length).max().unwrap_or_default()
     }

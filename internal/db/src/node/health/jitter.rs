@@ -26,6 +26,11 @@ const BASELINE_TTL: Duration = Duration::from_mins(1);
 /// A link counts as late for this many samples after a late response.
 const LATE_SAMPLES: u32 = 4;
 
+/// This many episodes of late responses in [`BURST_SAMPLES`] (12 s) count as reaching the floor.
+/// Heavy loss would otherwise need half a minute to raise the mean of a whole minute.
+const BURST_EPISODES: usize = 4;
+const BURST_SAMPLES: u32 = 40;
+
 /// The estimates for one link at one sample.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Jitter {
@@ -35,6 +40,8 @@ pub(super) struct Jitter {
     pub(super) high: Duration,
     /// True if a response has just been late. The estimates also cover faults that have ended.
     pub(super) is_late: bool,
+    /// True if many of the most recent responses were late.
+    pub(super) is_often_late: bool,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +77,7 @@ impl JitterMeter {
             low: self.unexplained.trimmed_mean(now),
             high: self.all.pessimistic_mean(now),
             is_late: self.unexplained.has_delay_within(LATE_SAMPLES, now),
+            is_often_late: self.unexplained.episodes_within(BURST_SAMPLES, now) >= BURST_EPISODES,
         }
     }
 }

@@ -70,10 +70,12 @@ impl Node {
             let mut meters = Meters::start();
             let mut detector = Detector::default();
             while let Some(state) = self.monitored_cluster() {
+                self.health.suspension.tick();
                 self.assess_health(&state, &mut meters, &mut detector);
                 next_heartbeat(SAMPLE_INTERVAL).await;
             }
 
+            self.health.suspension.stop();
             self.health.set_own(None);
             self.health.set_link_faults(BTreeMap::new());
             *self.links.lock() = LinkMonitor::default();

@@ -33,6 +33,7 @@ mod pacer;
 mod queue;
 pub(crate) mod reads;
 mod redirect;
+mod silent_peer;
 pub(crate) mod steps;
 pub(crate) mod table;
 mod window;
@@ -47,7 +48,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -115,6 +116,8 @@ struct ActiveRoute {
     lock_waiters: LockWaitQueue,
     /// One permit for each entry that may be in flight.
     slots: Arc<Semaphore>,
+    /// Read-locked while a batch is taken from the queue, and write-locked by a write barrier.
+    intake: Arc<RwLock<()>>,
     /// Each batch holds a clone until all of its commands are answered or requeued.
     batches: Arc<()>,
     pacers: Arc<Pacers>,
@@ -172,6 +175,11 @@ impl ShardRoute {
     /// Connects the route and its future replicas to the node's health reports.
     pub(super) fn set_health_table(&self, table: &Arc<HealthTable>) {
         self.health.get_or_init(|| Arc::clone(table));
+    }
+
+    /// True if this node has just resumed after a long suspension.
+    pub(crate) fn has_just_resumed(&self) -> bool {
+        self.health.get().is_some_and(|table| table.suspension.has_just_resumed())
     }
 
     /// Returns true if the peer `node` reports that it is degraded, or its link is slow or severed.
@@ -233,6 +241,7 @@ impl ShardRoute {
             lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX),
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
+            intake: Arc::default(),
             batches: Arc::default(),
             pacers,
             leader_hint: Mutex::default(),
@@ -260,6 +269,12 @@ impl ShardRoute {
                 queued.refuse(Error::new(Reason::NotServing, "the node is stopping"));
             }
         }
+    }
+
+    /// Keeps all commands in the queue until the guard is dropped. Unlike [`ShardRouteExt::pause`],
+    /// it does not wait for the commands in flight.
+    pub(super) async fn stop_intake(&self) -> Option<OwnedRwLockWriteGuard<()>> {
+        Some(Arc::clone(&self.active.get()?.intake).write_owned().await)
     }
 
     /// Returns the id of this node's cluster.

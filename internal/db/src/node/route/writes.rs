@@ -107,6 +107,13 @@ impl ShardRoute {
             let slot = Arc::clone(&active.slots).acquire_owned().await;
             let slot = slot.expect("the semaphore is never closed");
             let Some(leader) = self.wait_leader(&active).await else { break };
+            let Ok(intake) = active.intake.try_read() else {
+                // Return the slot, because a leadership transfer may need it during the barrier.
+                drop(slot);
+                drop(active.intake.read().await);
+                continue;
+            };
+
             let batch = Arc::clone(&active.batches);
             if matches!(leader, Target::There(_)) {
                 active.requeue_lock_waiters(|| self.no_leader());
@@ -116,6 +123,7 @@ impl ShardRoute {
             let allowance = pacer.windows.allowance(self.id);
             let leads = matches!(leader, Target::Here(_));
             let commands = active.queue.take_within(allowance, &self.indexes.load(), leads);
+            drop(intake);
             // Commands that did not fit into this batch belong to the same round.
             has_backlog = active.queue.has_candidates();
             match leader {
@@ -146,7 +154,8 @@ impl ShardRoute {
                         continue;
                     }
 
-                    let slot = (slot, Arc::clone(&pacer).track());
+                    let count = commands.iter().map(|queued| queued.commands().len()).sum();
+                    let slot = (slot, Arc::clone(&pacer).track(count));
                     let messages = into_messages(commands).into_iter();
                     let mut replies: FuturesUnordered<_> = messages
                         .map(|commands| {
@@ -238,7 +247,13 @@ impl ShardRoute {
         };
 
         let lane = PeerLane { transport: &*active.settings.transport, node, lane: Lane::Callers };
-        lane.reply(call, active.settings.patience(), should_continue).await?
+        tokio::select! {
+            biased;
+            reply = lane.reply(call, active.settings.patience(), should_continue) => reply?,
+            () = self.until_replaced(node) => {
+                Err(Failure::Lost(format!("node {node} went silent, and another node leads now")))
+            }
+        }
     }
 
     /// Forwards commands to the leader's node. Batches are sent in the order in which this function

@@ -29,10 +29,10 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::quorum::is_majority;
-use super::{Leader, Replica, Settings, StandaloneWriter};
+use super::{Leader, RETRY_PAUSE, Replica, Settings, StandaloneWriter};
 use crate::command::{Change, Command};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
@@ -123,7 +123,18 @@ impl Replica {
         }
         match self.leader()? {
             Leader::Here => self.sync_as_leader(self.leader_term()?).await,
-            Leader::There(leader, node) => self.sync_as_follower(leader, &node).await,
+            // A request to a silent leader must not delay this replica's first writes as its successor.
+            Leader::There(leader, node) => tokio::select! {
+                biased;
+                synced = self.sync_as_follower(leader, &node) => synced,
+                () = self.until_leader_is_not(leader) => None,
+            },
+        }
+    }
+
+    async fn until_leader_is_not(&self, leader: ReplicaId) {
+        while matches!(self.leader(), Some(Leader::There(current, _)) if current == leader) {
+            sleep(RETRY_PAUSE).await;
         }
     }
 

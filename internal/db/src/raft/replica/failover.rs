@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::ServerState;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Replica;
 use super::quorum::is_majority;
@@ -64,6 +65,17 @@ impl Replica {
     pub(crate) fn withholds_vote(&self) -> bool {
         self.quarantined.load(Ordering::Acquire)
             || self.last_contact.silence() <= self.settings.election_timeout
+    }
+
+    /// Returns when this follower last had contact with a leader.
+    pub(crate) fn last_leader_contact(&self) -> Instant {
+        self.last_contact.at()
+    }
+
+    /// Returns true if this follower has missed a heartbeat. Heartbeats are at most a third of an
+    /// election timeout apart, even in a quiesced group.
+    pub(crate) fn is_leader_overdue(&self) -> bool {
+        self.last_contact.silence() > self.settings.election_timeout / 2
     }
 
     /// Returns true if `replicas` are a quorum of the latest membership in the local log.

@@ -78,7 +78,7 @@ mod quiescence;
 mod quorum;
 mod read_rounds;
 mod read_scheduler;
-mod reads;
+pub(crate) mod reads;
 mod settings;
 mod snapshot_install;
 pub(crate) mod snapshot_priority;

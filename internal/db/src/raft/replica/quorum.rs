@@ -56,7 +56,7 @@ pub(super) struct LeadershipClaim {
     /// The vote that made this replica the leader.
     pub(super) vote: Vote,
     membership: Arc<StoredMembership>,
-    committed: LogId,
+    pub(super) committed: LogId,
 }
 
 impl LeadershipClaim {

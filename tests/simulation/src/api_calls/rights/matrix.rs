@@ -157,7 +157,7 @@ const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operation
 const ROLLBACK: &str = r#"{"steps": [{"key": "a/1", "toVersion": "1", "ifVersion": "2"}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 93] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 96] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),

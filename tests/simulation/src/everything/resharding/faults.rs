@@ -51,6 +51,8 @@ pub(in super::super) enum Fault {
     Removal,
     /// A node loses its disk, and rejoins.
     Wipe,
+    /// The leader zones change, and a region is cut off.
+    Region,
     /// A few of the nemesis's faults, such as disk errors, message loss and power failures.
     Random,
 }
@@ -90,6 +92,10 @@ impl Operator<'_> {
     /// Chooses one or two faults for the next resharding.
     pub(super) fn random_faults(&self) -> Vec<AimedFault> {
         let world = self.world;
+        if !self.cluster.shape.zones.is_empty() {
+            return vec![(world.pick(&STAGES).0, Fault::Region)];
+        }
+
         let mut faults = Vec::new();
         if self.absence.is_none() && self.cluster.present().len() >= 3 && world.one_in(5) {
             faults.push((world.pick(&STAGES[..5]).0, Fault::Absence));
@@ -181,6 +187,7 @@ impl Operator<'_> {
                 // A second wipe before the replicas are rebuilt could destroy a quorum.
                 self.await_erased().await?;
             }
+            Fault::Region => self.disturb_region().await?,
             Fault::Random => self.disturb().await,
         }
 

@@ -92,7 +92,11 @@ pub(super) fn deploy_without_history(world: &World, seed: u64) -> Arc<Deployment
 }
 
 /// A single node does not split its initial shard, so it starts with the first of the [`COUNTS`].
-fn deploy_manual(mut shape: Shape, history: ChangeLogLimits, seed: u64) -> Arc<Deployment> {
+pub(super) fn deploy_manual(
+    mut shape: Shape,
+    history: ChangeLogLimits,
+    seed: u64,
+) -> Arc<Deployment> {
     let key_groups = has_key_groups(seed).then_some(KEY_GROUPS);
     if shape.founders == 1 {
         shape = Shape { whole: false, groups: COUNTS[0], key_groups, ..shape };
