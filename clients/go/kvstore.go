@@ -74,6 +74,7 @@ type Client struct {
 	timeout   time.Duration
 	security  *security // nil: no directory
 	router    *router
+	hedger    hedger
 	pipelines bool // concurrent small calls share messages
 
 	smallCalls atomic.Int32 // the calls in flight that may share a message, whether they do or not
@@ -107,14 +108,15 @@ type stubs struct {
 	pb.HistoryServiceClient
 	pb.AggregationServiceClient
 	pb.PastStateServiceClient
-	pipeline *autoPipeline
+	pipeline   *autoPipeline
+	connection *renewingConnection // for unary calls; identifies the node
 }
 
-func newStubs(connection grpc.ClientConnInterface, pipeline *autoPipeline) stubs {
+func newStubs(connection grpc.ClientConnInterface, unary *renewingConnection, pipeline *autoPipeline) stubs {
 	return stubs{
 		pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection),
 		pb.NewHistoryServiceClient(connection), pb.NewAggregationServiceClient(connection), pb.NewPastStateServiceClient(connection),
-		pipeline,
+		pipeline, unary,
 	}
 }
 
@@ -151,7 +153,7 @@ func New(config Config) (*Client, error) {
 			idle := []grpc.DialOption{grpc.WithIdleTimeout(client.streamIdleTimeout)}
 			return dial(address, client.security, append(idle, config.DialOptions...))
 		}}
-		client.endpoints = append(client.endpoints, endpoint{pool, newStubs(pool, newAutoPipeline(client, connection))})
+		client.endpoints = append(client.endpoints, endpoint{pool, newStubs(pool, connection, newAutoPipeline(client, connection))})
 	}
 	client.router = newRouter(client, config, addresses)
 	return client, nil

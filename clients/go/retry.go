@@ -44,13 +44,20 @@ func invoke[Q, A any](
 		defer c.router.writes.Add(-1)
 	}
 	route := c.router.route(request, policy)
-	err := c.retry(ctx, until, kind, route, func(ctx context.Context, service stubs, sent *sent) (err error) {
-		answer, err = attemptCall(ctx, service.pipeline, request, sent, func() (A, metadata.MD, error) {
+	attempt := func(ctx context.Context, service stubs, sent *sent) (A, error) {
+		return attemptCall(ctx, service.pipeline, request, sent, func() (A, metadata.MD, error) {
 			var head, trailer metadata.MD
 			answer, err := method(service, sent.note(c.router.outgoing(ctx)), request, grpc.Header(&head), grpc.Trailer(&trailer))
 			c.router.heard(head, trailer)
 			return answer, head, err
 		})
+	}
+	err := c.retry(ctx, until, kind, route, func(ctx context.Context, service stubs, sent *sent) (err error) {
+		if c.mayHedge(kind, request) {
+			answer, err = hedged(ctx, c, kind, service, sent, attempt)
+		} else {
+			answer, err = attempt(ctx, service, sent)
+		}
 		return err
 	})
 	if err != nil {
@@ -104,6 +111,9 @@ func (c *Client) retry(
 		cancel()
 		if err == nil {
 			return nil
+		}
+		if sent.isHedged && kind == write {
+			attempts.unknown = c.failureOf(context.Background(), errStalled, write)
 		}
 		failure := c.failureAt(ctx, err, kind, &sent)
 		if follower != nil && failure.Code == codes.DeadlineExceeded && !failure.unknown && failure.cause == nil {

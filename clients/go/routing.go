@@ -2,6 +2,7 @@ package kvstore
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -12,7 +13,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
@@ -148,6 +148,19 @@ func anyReplica(ring *ring, addresses []string) *member {
 	return healthy[rand.N(len(healthy))]
 }
 
+// ringMembers returns the nodes that calls may be routed to, whether they are healthy or not.
+func (r *router) ringMembers() []*member {
+	if r == nil || r.ring.Load() == nil {
+		return nil
+	}
+	members := slices.Collect(maps.Values(r.ring.Load().members))
+	return slices.DeleteFunc(members, func(member *member) bool { return member == nil })
+}
+
+func (r *router) hasSeveralMembers() bool {
+	return r != nil && r.ring.Load() != nil && len(r.ring.Load().members) > 1
+}
+
 // outgoing adds the known ring epoch to the call's metadata.
 func (r *router) outgoing(ctx context.Context) context.Context {
 	if r == nil {
@@ -228,8 +241,7 @@ func (r *router) ask() *pb.GetRingResponse {
 func (r *router) check(member *member) {
 	ctx, cancel := context.WithTimeout(r.ctx, connectTimeout)
 	defer cancel()
-	health, err := healthpb.NewHealthClient(member.connection).Check(ctx, &healthpb.HealthCheckRequest{})
-	serves := err == nil && health.GetStatus() == healthpb.HealthCheckResponse_SERVING
+	serves := isServing(ctx, member.connection)
 	member.ready.Store(serves)
 	if !serves {
 		r.wanted.Store(true)
@@ -294,7 +306,7 @@ func (r *router) open(address string) *member {
 		}
 		opened.connection, pipeline = connection, newAutoPipeline(r.client, connection)
 	}
-	opened.service = newStubs(opened.connection, pipeline)
+	opened.service = newStubs(opened.connection, opened.connection, pipeline)
 	r.members[address] = opened
 	return opened
 }

@@ -12,6 +12,8 @@ import (
 type sent struct {
 	node  peer.Peer
 	asked bool // grpc was asked for the node
+	// A second node may have received the request, so an error of either node leaves a write's outcome unknown.
+	isHedged bool
 }
 
 // option returns a call option that records the stream's peer.

@@ -3,10 +3,11 @@
 //
 // Calls stay with the last endpoint that responded. After a retryable error or a timeout, they move to the next one.
 
-import { ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
+import { Code, ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
 import { AggregationService, HistoryService, KvService, PastStateService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
+import { Hedger, type Hedge } from "./hedge.js";
 import type { PipelineTransport } from "./pipeline.js";
 import type { Router } from "./routing.js";
 
@@ -62,7 +63,12 @@ export interface Route {
    */
   readonly key: string | undefined;
   readonly policy: RoutePolicy;
+  /** True for a write whose duplicate is harmless, even if it arrives after the call has returned. */
+  readonly mayHedge?: boolean;
 }
+
+/** The route of a write that goes to an endpoint, and may be hedged. */
+export const HEDGED_WRITE: Route = { key: undefined, policy: "leader", mayHedge: true };
 
 /** The source of time and randomness for retries. Tests replace it. */
 export interface Clock {
@@ -127,6 +133,7 @@ export class Calls {
   #closed = false;
   /** Callbacks that cancel waits and streams when the client is closed. */
   readonly #endings = new Set<() => void>();
+  readonly #hedger = new Hedger(this);
   /** Routes keys to their replicas. If `undefined`, every call goes to an endpoint. */
   router: Router | undefined;
   /** The number of calls in flight with the policy `leader-unless-busy`. */
@@ -225,7 +232,9 @@ export class Calls {
         // Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
         const timeoutMs = Math.ceil(attempts.leftMs() / (follower ? 2 : 1));
         try {
-          return await attempt(stub, attemptOptions(options, router, timeoutMs));
+          const first = attempt(stub, attemptOptions(options, router, timeoutMs));
+          const url = this.#hedgeableUrl(endpoint, !write || route?.mayHedge === true);
+          return await (url === undefined ? first : this.#hedger.race(url, first, new CallHedge(attempts, attempt, options, router)));
         } catch (thrown) {
           router?.heard(ConnectError.from(thrown).metadata); // An error's metadata is not passed to the header callbacks.
           await attempts.failed(endpoint, thrown, follower);
@@ -234,6 +243,38 @@ export class Calls {
     } finally {
       this.writes -= counted;
     }
+  }
+
+  /** Returns the URL of an attempt's node if the attempt may be hedged, which needs other nodes and health checks. */
+  #hedgeableUrl(endpoint: number | string, mayHedge: boolean): string | undefined {
+    if (!mayHedge || (this.#endpoints.length === 1 && !this.router?.hasSeveralNodes)) {
+      return undefined;
+    }
+    const url = typeof endpoint === "string" ? endpoint : (this.#endpoints[endpoint] as string);
+    return this.#channels.get(url)?.channel.serves === undefined ? undefined : url;
+  }
+
+  /** Runs a health check against a node. */
+  async serves(url: string): Promise<boolean> {
+    try {
+      return (await this.open(url).channel.serves?.()) === true;
+    } catch {
+      return false; // The node cannot be reached, or its address is malformed.
+    }
+  }
+
+  /** Returns the URLs of the endpoints and of the other connected nodes. */
+  nodes(): string[] {
+    return [...this.#endpoints, ...this.others()];
+  }
+
+  /** Directs later calls away from a silent node. */
+  avoid(silent: string, substitute: string): void {
+    if (this.#endpoints[this.#current] === silent) {
+      const next = this.#endpoints.indexOf(substitute);
+      this.#current = next < 0 ? (this.#current + 1) % this.#endpoints.length : next;
+    }
+    this.router?.failed(silent, { kind: "unavailable" });
   }
 
   /** Makes one GetRing attempt, and records the lock TTL that the node advertises. */
@@ -366,6 +407,19 @@ export class Attempts {
     await calls.sleep(waitMs, signal);
   }
 
+  /** Records that a second node is about to receive the request, so that an error of either node decides nothing. */
+  hedged(): void {
+    if (this.write) {
+      this.#unknown = failureOf(new ConnectError("the node did not respond in time", Code.Unavailable), true).error;
+    }
+  }
+
+  /** True if another node would return the same error. */
+  isFinal(thrown: unknown): boolean {
+    const { error } = failureOf(thrown, this.write);
+    return !retryable(error) && error.kind !== "deadline-exceeded";
+  }
+
   /**
    * Returns the time left before the call gives up because no endpoint is reachable, or infinity if one may be. The
    * last attempt is made when this time runs out.
@@ -389,6 +443,24 @@ export class Attempts {
       return last;
     }
     return new KvError(unknown.kind, unknown.code, unknown.reason, unknown.message, unknown.metadata, { cause: last });
+  }
+}
+
+class CallHedge<T> implements Hedge<T> {
+  constructor(
+    private readonly attempts: Attempts,
+    private readonly attempt: (stub: Stub, options: AttemptOptions) => Promise<T>,
+    private readonly options: CallOptions,
+    private readonly router: Router | undefined,
+  ) {}
+
+  send(stub: Stub): Promise<T> {
+    this.attempts.hedged();
+    return this.attempt(stub, attemptOptions(this.options, this.router, this.attempts.leftMs()));
+  }
+
+  isFinal(thrown: unknown): boolean {
+    return this.attempts.isFinal(thrown);
   }
 }
 

@@ -26,7 +26,7 @@ import {
 import { commentOf, entryVersion, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf } from "./arguments.js";
 import { rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
 import { Cache, type CacheOptions } from "./cache.js";
-import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route, type Stub } from "./calls.js";
+import { Calls, HEDGED_WRITE, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route, type Stub } from "./calls.js";
 import { folderItems, queryNeedsV3, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
 import { Entry } from "./entry.js";
 import { invalid, undefinedOn } from "./errors.js";
@@ -647,7 +647,7 @@ export abstract class BaseClient {
   async grantLease(ttl: number, options: WriteOptions = {}): Promise<bigint> {
     checkOptions("grantLease", options, SCHEMAS.write);
     const request = { ttl: ttlSeconds(ttl), requestId: idOf(options.requestId) };
-    return (await this.#runV3(true, options, (stub, call) => stub.grantLease(request, call))).id;
+    return (await this.#runV3(true, options, (stub, call) => stub.grantLease(request, call), HEDGED_WRITE)).id;
   }
 
   /** Restarts the TTLs of leases. Returns the ids of the leases that have ended. */
@@ -657,14 +657,14 @@ export abstract class BaseClient {
       throw invalid("INVALID_REQUEST", "ids must be a list of lease ids");
     }
     const request = { ids: Array.from(ids, leaseId) };
-    return (await this.#runV3(true, options, (stub, call) => stub.renewLeases(request, call))).ended;
+    return (await this.#runV3(true, options, (stub, call) => stub.renewLeases(request, call), HEDGED_WRITE)).ended;
   }
 
   /** Ends a lease and deletes its keys. Returns false if the lease had already ended. */
   async revokeLease(id: bigint, options: CallOptions = {}): Promise<boolean> {
     checkOptions("revokeLease", options, SCHEMAS.call);
     const request = { id: leaseId(id) };
-    return (await this.#runV3(true, options, (stub, call) => stub.revokeLease(request, call))).revoked;
+    return (await this.#runV3(true, options, (stub, call) => stub.revokeLease(request, call), HEDGED_WRITE)).revoked;
   }
 
   /** Describes a lease. Returns `undefined` if the lease has ended. */
@@ -790,7 +790,7 @@ function pageEntries({ items }: RangeResponse | QueryResponse): Entry[] {
 }
 
 function writeRoute(key: string | undefined): Route {
-  return { key, policy: "leader-unless-busy" };
+  return { key, policy: "leader-unless-busy", mayHedge: true };
 }
 
 export function readRoute(key: string | undefined, { consistency }: ReadOptions): Route {

@@ -1,7 +1,7 @@
 // Key history and rollbacks. The methods are not part of `Client`, so that bundlers omit them where they are unused.
 
 import { commentOf, expiry, idOf, keyText, text, uint, version } from "./arguments.js";
-import type { CallOptions, Calls } from "./calls.js";
+import { HEDGED_WRITE, type CallOptions, type Calls } from "./calls.js";
 import { INTERNALS, writeFields, type BaseClient, type CommentOptions, type DeleteOptions } from "./client.js";
 import type { Entry } from "./entry.js";
 import { invalid, KvError, undefinedOn } from "./errors.js";
@@ -245,7 +245,7 @@ export class KeyHistory {
     }
 
     const request = { steps: [{ key: keyText(key), toVersion, ifVersion, ...expiry(options) }], ...fields };
-    const { versions } = await this.#run(true, options, (stub, call) => stub.rollback(request, call));
+    const { versions } = await this.#run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
     return required(versions[0], "version");
   }
 
@@ -305,7 +305,7 @@ export class KeyHistory {
       for (const steps of pages) {
         const request = { steps, requestId: idOf(undefined), ...comment };
         try {
-          await this.#run(true, options, (stub, call) => stub.rollback(request, call));
+          await this.#run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
           restored += steps.length;
         } catch (error) {
           if (!(error instanceof KvError && error.reason === "QUOTA" && "tenant" in error.metadata)) {
@@ -357,8 +357,8 @@ export class KeyHistory {
     return purged;
   }
 
-  readonly #run: Calls["run"] = async (write, options, attempt) =>
-    this.#calls.run(write, await this.#version.require(options, HISTORY_VERSION), attempt);
+  readonly #run: Calls["run"] = async (write, options, attempt, route) =>
+    this.#calls.run(write, await this.#version.require(options, HISTORY_VERSION), attempt, route);
 
   readonly #runV7: Calls["run"] = async (write, options, attempt) =>
     this.#calls.run(write, await this.#version.require(options, PAST_READS_VERSION), attempt);

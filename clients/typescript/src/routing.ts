@@ -101,6 +101,8 @@ export class Router {
   #notBefore = -Infinity;
   /** The time of the next periodic refresh. */
   #old = Infinity;
+  /** True if the ring has more than one node. */
+  hasSeveralNodes = false;
 
   constructor(
     private readonly calls: Calls,
@@ -140,7 +142,7 @@ export class Router {
   };
 
   /** Records an error that another node might not return. `endpoint` is a replica's URL or an endpoint's index. */
-  failed(endpoint: string | number, { kind }: KvError): void {
+  failed(endpoint: string | number, { kind }: Pick<KvError, "kind">): void {
     if (this.#ring === undefined || kind === "overloaded") {
       return;
     }
@@ -177,13 +179,7 @@ export class Router {
 
   /** Marks a node as usable once it passes a health check. */
   async #check(url: string): Promise<void> {
-    let serves = false;
-    try {
-      serves = (await this.calls.open(url).channel.serves?.()) === true;
-    } catch {
-      // The node cannot be reached, or its address is malformed.
-    }
-    if (serves) {
+    if (await this.calls.serves(url)) {
       this.#ready.add(url);
     } else {
       this.#wanted = true;
@@ -204,6 +200,7 @@ export class Router {
     this.#wanted = false;
     this.#old = now + RING_KEPT_MS;
     const used = new Set([...new Set(urlsOf(ring))].filter((url) => url !== "").slice(0, NODES_MAX));
+    this.hasSeveralNodes = used.size > 1;
     [...this.#ready].filter((url) => !used.has(url)).forEach((url) => this.#ready.delete(url));
     const unused = new Map<string, number>();
     for (const url of this.calls.others().filter((other) => !used.has(other))) {

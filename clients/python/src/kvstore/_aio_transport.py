@@ -13,6 +13,7 @@ import grpc.aio
 
 from kvstore._channels import Stub
 from kvstore._fork import FORKS
+from kvstore._hedging import Superseded, Wait
 from kvstore._locking import advertised_ttl
 from kvstore._operations import Entry, Operation, Pages, Walk
 from kvstore._pipeline import RESPONSES, LoopPipeline, PipelinedError, is_instrumented, response_of
@@ -51,8 +52,15 @@ async def retry(client: AsyncClient, operation: Operation[T], timeout: float | N
         key, spread = key if follower else None, False
         # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
         limit = attempts.time_left() / 2 if follower else attempts.limit()
+        hedger = client._endpoints.hedger
+        wait = hedger.begin(stub, operation, limit)
         try:
-            return operation.decode(await _attempt(client, stub, operation, limit))
+            answer = await _attempt(client, wait, limit)
+            if wait.is_hedged:
+                hedger.pause()
+            return operation.decode(answer)
+        except Superseded:
+            error = from_transport("the node did not respond in time", write=operation.write)
         except PipelinedError as failure:
             error = failure.error
         except grpc.RpcError as failure:
@@ -63,6 +71,14 @@ async def retry(client: AsyncClient, operation: Operation[T], timeout: float | N
             if not client._endpoints.closed:
                 raise
             error = from_transport("the client was closed", write=operation.write)
+        finally:
+            hedger.end(wait)
+
+        if wait.answer is not None:
+            return operation.decode(wait.answer)
+        if wait.is_hedged and operation.write:
+            attempts.hedged_write()
+        error = wait.error or error
         if (error.reason or error.code) == operation.missing:
             return operation.decode(None)
         client._endpoints.failed(asked, error)
@@ -72,33 +88,44 @@ async def retry(client: AsyncClient, operation: Operation[T], timeout: float | N
             await asyncio.sleep(attempts.wait_after(error, asked))
 
 
-async def _attempt(client: AsyncClient, stub: Any, operation: Operation[Any], limit: float) -> Any:
+async def _attempt(client: AsyncClient, wait: Wait, limit: float) -> Any:
     """Sends a call once: in a shared message if other calls are in flight, and otherwise as a unary RPC."""
-    pipeline: LoopPipeline | None = stub.pipeline if operation.method in RESPONSES else None
+    operation = wait.operation
+    pipeline: LoopPipeline | None = wait.stub.pipeline if operation.method in RESPONSES else None
     if pipeline is None:
-        return (await _unary(client, stub, operation, limit))[0]
+        return (await _unary(client, wait, limit))[0]
 
     pipeline.in_flight.append(None)
     try:
         if (request := pipeline.encode(operation)) is not None:
             deadline = time.monotonic() + limit
-            reply = await pipeline.call(operation.method, request, deadline, client._endpoints)
+            wait.pending = pipeline.call(operation.method, request, deadline, client._endpoints)
+            reply = await wait.pending
             if reply is not None:
                 return response_of(reply, operation)
             client._endpoints.check()
             limit = deadline - time.monotonic()
 
-        answer, metadata = await _unary(client, stub, operation, limit)
+        answer, metadata = await _unary(client, wait, limit)
         pipeline.observe(metadata)
         return answer
     finally:
         pipeline.in_flight.pop()
 
 
-async def _unary(client: AsyncClient, stub: Any, operation: Operation[Any], limit: float) -> tuple[Any, Any]:
+async def _unary(client: AsyncClient, wait: Wait, limit: float) -> tuple[Any, Any]:
     """Returns the response and its headers."""
-    call = getattr(stub, operation.method)(operation.request, timeout=limit, metadata=client._endpoints.metadata())
-    answer = await call
+    operation = wait.operation
+    method = getattr(wait.stub, operation.method)
+    call = wait.pending = method(operation.request, timeout=limit, metadata=client._endpoints.metadata())
+    cancels = _cancels()
+    try:
+        answer = await call
+    except asyncio.CancelledError:
+        # gRPC reports a cancelled call in the same way as a cancelled task.
+        if wait.is_superseded() and _cancels() == cancels:
+            raise Superseded from None
+        raise
 
     metadata = await call.initial_metadata()
     client._endpoints.heard(metadata)

@@ -70,7 +70,10 @@ class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServi
     """The methods of all key services on one channel, and its pipeline unless calls must not share messages."""
 
     def __init__(self, channel: grpc.Channel | grpc.aio.Channel, pipeline: object = None) -> None:
+        self.channel = channel
         self.pipeline = pipeline
+        #: True once a hedge has closed the channel.
+        self.is_discarded = False
         KvServiceStub.__init__(self, channel)
         QueryServiceStub.__init__(self, channel)
         HistoryServiceStub.__init__(self, channel)

@@ -103,6 +103,10 @@ class Attempts:
         """Seconds until the deadline."""
         return max(0.0, self._deadline - self._clock())
 
+    def hedged_write(self) -> None:
+        """Records that two nodes may have received a write, so that an error of either node decides nothing."""
+        self._unknown = OutcomeUnknown("the node did not respond in time", "UNAVAILABLE")
+
     def wait_after(self, error: KvError, asked: int | str = 0) -> float:
         """Returns the seconds to wait before the next attempt, after the node `asked` returned `error`.
 

@@ -32,6 +32,7 @@ import xxhash
 
 from kvstore._endpoints import Endpoints, Headers
 from kvstore._fork import FORKS
+from kvstore._hedging import HEALTH, SERVING, Hedger, LoopHedger, ThreadHedger
 from kvstore._locking import LOCK_TTL_SECONDS, advertised_ttl
 from kvstore._operations import Operation
 from kvstore._pipeline import is_gathering
@@ -57,9 +58,6 @@ RING_KEPT_SECONDS = 15.0
 RING_SECONDS, CONNECT_SECONDS = 5.0, 2.0
 #: Seconds for which the connection to a node without replicas is kept.
 UNUSED_SECONDS = 60.0
-#: The health check of nodes (grpc.health.v1): the method, and the answer "serving". An empty
-#: request asks for all services.
-HEALTH, SERVING = "/grpc.health.v1.Health/Check", b"\x08\x01"
 
 C = TypeVar("C")
 S = TypeVar("S")
@@ -119,6 +117,8 @@ class Router(Endpoints[C, S]):
     Subclasses fetch the ring in `_start`.
     """
 
+    HEDGER: type[Hedger] = Hedger
+
     def __init__(
         self,
         endpoints: str | Sequence[str] | None,
@@ -155,6 +155,9 @@ class Router(Endpoints[C, S]):
         self._not_before = self._clock()
         #: The time of the next periodic refresh.
         self._old = math.inf
+        #: True if a call has another node to be hedged at.
+        self.has_several_nodes = len(self) > 1
+        self.hedger = self.HEDGER(self)
 
     def begin_call(self, operation: Operation[Any], token: object) -> bool:
         """Counts a write as in flight until `end_call(token)`. Returns whether any replica may receive the call."""
@@ -225,6 +228,29 @@ class Router(Endpoints[C, S]):
                     self._healthy.pop(asked, None)
             self._wanted = True
 
+    def stubs_except(self, stub: S) -> list[S]:
+        """Returns the stubs of the endpoints and of the ring's nodes, except `stub`."""
+        with self._lock:
+            addresses = [] if self.closed else list(dict.fromkeys([*self._addresses, *self._open]))
+            return [other for address in addresses if (other := self._at(address)[1]) is not stub]
+
+    def avoid(self, silent: S, substitute: S) -> None:
+        """Directs later calls away from a silent node."""
+        with self._lock:
+            stubs = [self._open[address][1] if address in self._open else None for address in self._addresses]
+            if stubs[self._next] is silent:
+                self._next = stubs.index(substitute) if substitute in stubs else (self._next + 1) % len(stubs)
+            self._healthy = {address: stub for address, stub in self._healthy.items() if stub is not silent}
+            self._wanted |= self._ring is not None
+
+    def discard(self, stub: Any) -> Any:
+        """Makes later calls open a new channel instead of that of `stub`, and returns the old channel to close."""
+        with self._lock:
+            stub.is_discarded = True
+            self._open = {address: pair for address, pair in self._open.items() if pair[1] is not stub}
+            self._healthy = {address: other for address, other in self._healthy.items() if other is not stub}
+        return stub.channel
+
     def _forked(self) -> object:
         """See `Endpoints`."""
         self._forget()
@@ -260,6 +286,7 @@ class Router(Endpoints[C, S]):
             self._ring, self._wanted, self._old = ring, False, now + RING_KEPT_SECONDS
             used = list(filter(self._may_be_asked, dict.fromkeys(ring.addresses())))[:NODES_MAX]
             self._healthy = {address: stub for address, stub in self._healthy.items() if address in used}
+            self.has_several_nodes = max(len(self), len(used)) > 1
             # Keep them open for a while, because calls may be in flight.
             unused = [at for at in self._open if at not in self._addresses and at[0] not in used]
             self._unused = {at: self._unused.get(at, now) for at in unused}
@@ -283,6 +310,8 @@ class Router(Endpoints[C, S]):
 class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
     """Refreshes the ring in a thread."""
 
+    HEDGER = ThreadHedger
+
     def _start(self) -> None:
         threading.Thread(target=self._learn, name="kvstore-ring", daemon=True).start()
 
@@ -299,6 +328,8 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
                     self._connected(address, b"" if check.exception() else check.result())
                 for channel in closing:
                     channel.close()
+        except ValueError:
+            self._wanted = True  # A hedge or the client has closed a channel.
         except Exception:
             # Closing the client may close the channels during a refresh.
             if not self.closed:
@@ -322,6 +353,7 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
 class LoopRouter(Router[grpc.aio.Channel, S]):
     """Refreshes the ring in an asyncio task."""
 
+    HEDGER = LoopHedger
     _task: asyncio.Task[None] | None = None
 
     def _forked(self) -> object:

@@ -57,8 +57,13 @@ def retry(client: Client, operation: Operation[T], timeout: float | None, spread
             key, spread = key if follower else None, False
             # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
             limit = attempts.time_left() / 2 if follower else attempts.limit()
+            hedger = client._endpoints.hedger
+            wait = hedger.begin(stub, operation, limit)
             try:
-                return operation.decode(_attempt(client, stub, operation, limit))
+                answer = _attempt(client, stub, operation, limit)
+                if wait.is_hedged:
+                    hedger.pause()
+                return operation.decode(answer)
             except PipelinedError as failure:
                 error = failure.error
             except grpc.RpcError as failure:
@@ -68,7 +73,17 @@ def retry(client: Client, operation: Operation[T], timeout: float | None, spread
                 if client._endpoints.closed:
                     # The client was closed just now, before anything was sent.
                     raise RuntimeError("the client is closed") from failure
-                raise
+                if not cast(Stub, stub).is_discarded or "closed channel" not in str(failure):
+                    raise
+                error = from_transport("the connection was closed", write=operation.write)
+            finally:
+                hedger.end(wait)
+
+        if wait.answer is not None:
+            return operation.decode(wait.answer)
+        if wait.is_hedged and operation.write:
+            attempts.hedged_write()
+        error = wait.error or error
         if (error.reason or error.code) == operation.missing:
             return operation.decode(None)
         client._endpoints.failed(asked, error)

@@ -12,7 +12,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use super::attempt::{Attempt, Sender};
-use super::bandwidth::SendWindow;
+use super::bandwidth::{BYTES_PER_SECOND_MIN, SendWindow};
 use super::peer::{Peer, Slot};
 pub(crate) use super::policy::{Backoff, CallPolicy};
 use super::route::{Routable, Route};
@@ -148,6 +148,8 @@ impl Client {
     ) -> BoxFuture<'a, Result<(Target, Slot), Failure>> {
         Box::pin(async move {
             let permit = window.acquire(policy.request_bytes).await;
+            // A hedge would bypass the window.
+            policy.may_hedge &= policy.request_bytes < BYTES_PER_SECOND_MIN;
             if self.is_elastic {
                 policy.timeout = policy.timeout.map(|timeout| timeout + permit.transfer_time());
             }
@@ -226,10 +228,15 @@ impl Client {
                 attempt.deadline = deadline.map(|deadline| started + (deadline - started) / 2);
             }
             let received_before = self.received_bytes();
-            let failure = match attempt.run(send).await {
+            let mut is_hedged = false;
+            let failure = match attempt.run_hedged(send, &mut is_hedged).await {
                 Ok(slot) => return Ok((target, slot)),
                 Err(failure) => failure,
             };
+            if is_hedged && policy.is_change() {
+                // The error concerns only one of the two nodes.
+                unknown = Some(Failure::timed_out(&target.peer.endpoint, started.elapsed(), true));
+            }
             if failure.is_transport() && self.may_extend(received_before) {
                 // The connection broke during a slow transfer, which must leave time for a retry.
                 deadline = deadline.map(|deadline| deadline.max(Instant::now() + self.timeout));

@@ -91,6 +91,7 @@ impl Shared {
             small_calls: AtomicUsize::new(0),
             security,
             router: routing.then(|| Router::new(uses_tls)),
+            hedging_resumes: parking_lot::Mutex::default(),
             cluster_version: AtomicU32::new(0),
             lock_ttl: AtomicU32::new(lock_ttl::MIN),
             received_bytes: Arc::default(),

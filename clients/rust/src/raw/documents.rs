@@ -10,7 +10,7 @@ use crate::proto::working::v1::{
 impl Client {
     /// Sets or removes a key's TTL. Adds a `request_id` if there is none.
     pub async fn touch(&self, mut request: TouchRequest) -> Result<TouchResponse, Failure> {
-        let policy = CallPolicy::write(self.timeout).needs_version_3(true);
+        let policy = CallPolicy::hedged_write(self.timeout).needs_version_3(true);
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, pipelined!(self, "Touch", touch)).await
     }
@@ -20,7 +20,7 @@ impl Client {
         &self,
         mut request: PatchRequest,
     ) -> Result<PatchResponse, Failure> {
-        let policy = CallPolicy::write(self.timeout)
+        let policy = CallPolicy::hedged_write(self.timeout)
             .needs_version_3(true)
             .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);

@@ -21,7 +21,7 @@ impl Client {
         pub fn list_versions: list_versions(ListVersionsRequest) -> ListVersionsResponse, read;
         pub(super) fn plan_rollback_page: plan_rollback(PlanRollbackRequest) -> PlanRollbackResponse, read;
         fn send_get_version: get_version(GetVersionRequest) -> GetVersionResponse, read;
-        fn send_rollback: rollback(RollbackRequest) -> RollbackResponse, write;
+        fn send_rollback: rollback(RollbackRequest) -> RollbackResponse, hedged_write;
         fn enable_history_v6: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
         fn disable_history_v6: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
         fn purge_history_v6: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;

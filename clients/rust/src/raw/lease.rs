@@ -42,7 +42,7 @@ impl Client {
     ) -> Result<GrantLeaseResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
         self.call(
-            CallPolicy::write(self.timeout).needs_version_3(true),
+            CallPolicy::hedged_write(self.timeout).needs_version_3(true),
             &request,
             |channel, request| async move { kv(channel).grant_lease(request).await },
         )
@@ -55,7 +55,7 @@ impl Client {
         request: RenewLeasesRequest,
     ) -> Result<RenewLeasesResponse, Failure> {
         self.call(
-            CallPolicy::write(self.timeout).needs_version_3(true),
+            CallPolicy::hedged_write(self.timeout).needs_version_3(true),
             &request,
             |channel, request| async move { kv(channel).renew_leases(request).await },
         )
@@ -68,7 +68,7 @@ impl Client {
         request: RevokeLeaseRequest,
     ) -> Result<RevokeLeaseResponse, Failure> {
         self.call(
-            CallPolicy::write(self.timeout).needs_version_3(true),
+            CallPolicy::hedged_write(self.timeout).needs_version_3(true),
             &request,
             |channel, request| async move { kv(channel).revoke_lease(request).await },
         )

@@ -10,6 +10,7 @@
 //!   backoff.
 //! * A write uses the same `request_id` for all attempts, so it can be retried even if its outcome
 //!   is unknown.
+//! * A read, or a write with a request id, is repeated at another node if its node goes silent.
 //! * Mutations without a request id are retried only if nothing was sent, or the node reported that
 //!   nothing was applied.
 
@@ -24,6 +25,7 @@ mod delete_range;
 mod documents;
 mod failover;
 mod failure;
+mod hedge;
 mod key_history;
 mod lease;
 mod lock;
@@ -38,6 +40,7 @@ mod route;
 mod router;
 mod scan;
 mod session;
+mod settings;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -79,14 +82,12 @@ pub use self::watch::Watch;
 #[doc(hidden)]
 pub use crate::endpoint::connect;
 use crate::proto::working;
+use crate::proto::working::admin::ReadBackupRequest;
 use crate::proto::working::admin::admin_service_client::AdminServiceClient;
 use crate::proto::working::admin::etcd_admin_service_client::EtcdAdminServiceClient;
 use crate::proto::working::admin::history_backup_service_client::HistoryBackupServiceClient;
 use crate::proto::working::admin::maintenance_service_client::MaintenanceServiceClient;
 use crate::proto::working::admin::security_service_client::SecurityServiceClient;
-use crate::proto::working::admin::{
-    BackupSchedule, ReadBackupRequest, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
-};
 use crate::proto::working::v1::kv_service_client::KvServiceClient;
 use crate::proto::working::v1::{
     BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
@@ -130,6 +131,8 @@ struct Shared {
     security: SecuritySource,
     /// `None` if routing is disabled.
     router: Option<Router>,
+    /// The end of the pause after a needless hedge.
+    hedging_resumes: parking_lot::Mutex<Option<Instant>>,
     /// The highest cluster version that a version check has seen.
     cluster_version: AtomicU32,
     /// The default TTL of locks in seconds, from the last `GetRing` response.
@@ -166,7 +169,7 @@ macro_rules! unary {
 impl Client {
     /// Stores one value. Adds a `request_id` if there is none.
     pub(crate) async fn send_put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
-        let policy = CallPolicy::write(self.timeout)
+        let policy = CallPolicy::hedged_write(self.timeout)
             .needs_version_3(request.keep_ttl || request.lease.is_some())
             .needs_version(if request.if_exists { version::IF_EXISTS_VERSION } else { 0 })
             .with_comment(request.comment.as_deref());
@@ -188,14 +191,15 @@ impl Client {
         &self,
         mut request: DeleteRequest,
     ) -> Result<DeleteResponse, Failure> {
-        let policy = CallPolicy::write(self.timeout).with_comment(request.comment.as_deref());
+        let policy =
+            CallPolicy::hedged_write(self.timeout).with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, pipelined!(self, "Delete", delete)).await
     }
 
     /// Executes a transaction. Adds a `request_id` if there is none.
     pub(crate) async fn send_txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
-        let policy = CallPolicy::write(self.timeout)
+        let policy = CallPolicy::hedged_write(self.timeout)
             .needs_version_3(version::txn_needs_version_3(&request))
             .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
@@ -212,7 +216,8 @@ impl Client {
         &self,
         mut request: BatchPutRequest,
     ) -> Result<BatchPutResponse, Failure> {
-        let policy = CallPolicy::write(self.timeout).with_comment(request.comment.as_deref());
+        let policy =
+            CallPolicy::hedged_write(self.timeout).with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, |channel, request| async move {
             kv(channel).batch_put(request).await
@@ -269,20 +274,6 @@ impl Client {
         BackupFile::new(self, request)
     }
 
-    /// Sets the backup schedule. Has a long deadline, because the nodes first check their target.
-    #[doc(hidden)]
-    pub async fn schedule_backups(
-        &self,
-        schedule: BackupSchedule,
-    ) -> Result<UpdateClusterSettingsResponse, Failure> {
-        let request =
-            UpdateClusterSettingsRequest { backups: Some(schedule), ..Default::default() };
-        self.call(CallPolicy::slow_write(self.timeout), &request, |channel, request| async move {
-            admin(channel).update_cluster_settings(request).await
-        })
-        .await
-    }
-
     /// Returns the shards, and their replicas and leaders.
     pub fn get_ring(
         &self,
@@ -316,8 +307,6 @@ impl Client {
         list_shards: admin(ListShardsRequest) -> ListShardsResponse, read;
         /// Returns the configuration of the responding node.
         get_config: admin(GetConfigRequest) -> GetConfigResponse, read;
-        /// Returns the cluster-wide settings.
-        get_cluster_settings: admin(GetClusterSettingsRequest) -> GetClusterSettingsResponse, read;
         /// Adds a node to the cluster.
         add_node: admin(AddNodeRequest) -> AddNodeResponse, mutation;
         /// Removes a node from the cluster.
@@ -328,8 +317,6 @@ impl Client {
         replace_node: admin(ReplaceNodeRequest) -> ReplaceNodeResponse, mutation;
         /// Lets a node that lost its data directory rejoin under its old id.
         renew_node: admin(RenewNodeRequest) -> RenewNodeResponse, mutation;
-        /// Updates the cluster-wide settings.
-        update_cluster_settings: admin(UpdateClusterSettingsRequest) -> UpdateClusterSettingsResponse, mutation;
         /// Raises the cluster version to the newest version that all nodes support.
         finish_upgrade: admin(FinishUpgradeRequest) -> FinishUpgradeResponse, mutation;
         /// Starts to change the cluster's shard count.

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Failure;
 use super::channel::{Connection, Dialer, SETTINGS_POLL_INTERVAL};
+use super::hedge::LastProbe;
 use crate::Endpoint;
 
 /// The lowest stream limit that RFC 9113 recommends, and the default of many proxies.
@@ -30,6 +31,7 @@ pub(super) struct Peer {
     pub(super) endpoint: Endpoint,
     /// True if the node has passed a health check, and has failed no call since.
     pub(super) is_healthy: AtomicBool,
+    pub(super) last_probe: LastProbe,
     runtimes: parking_lot::Mutex<Vec<Arc<RuntimeConnections>>>,
     /// The last failure to connect, and its time.
     connect_failure: parking_lot::Mutex<Option<(Instant, Failure)>>,
@@ -82,6 +84,7 @@ impl Peer {
         Arc::new(Self {
             endpoint,
             is_healthy: AtomicBool::new(false),
+            last_probe: LastProbe::default(),
             runtimes: parking_lot::Mutex::default(),
             connect_failure: parking_lot::Mutex::default(),
         })

@@ -29,6 +29,8 @@ pub(crate) struct CallPolicy {
     pub(super) sends_deadline: bool,
     /// Whether the call uses a connection for streams.
     pub(super) is_stream: bool,
+    /// Whether an attempt may be duplicated. The duplicate may arrive after the call has returned.
+    pub(super) may_hedge: bool,
     /// The cluster version that the call checks first, within its deadline, or 0 for no check.
     pub(super) version_min: u32,
     /// The size of the request, or 0 if the client has no send window.
@@ -54,17 +56,25 @@ impl CallPolicy {
             timeout,
             sends_deadline: true,
             is_stream: false,
+            may_hedge: false,
             version_min: 0,
             request_bytes: 0,
         }
     }
 
     pub(crate) const fn read(timeout: Duration) -> Self {
-        Self::new(RetryCondition::Read, Some(timeout))
+        Self { may_hedge: true, ..Self::new(RetryCondition::Read, Some(timeout)) }
     }
 
+    /// Policy for an idempotent write.
     pub(crate) const fn write(timeout: Duration) -> Self {
         Self::new(RetryCondition::Write, Some(timeout))
+    }
+
+    /// Policy for a write whose late duplicate cannot undo later writes, for example because it has a
+    /// request id.
+    pub(crate) const fn hedged_write(timeout: Duration) -> Self {
+        Self { may_hedge: true, ..Self::write(timeout) }
     }
 
     /// Policy for a mutation without a request id.

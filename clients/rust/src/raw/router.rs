@@ -120,6 +120,16 @@ impl Router {
         state.ring.clone()
     }
 
+    /// Returns the nodes that calls may be routed to, whether they are healthy or not.
+    pub(super) fn members(&self) -> Vec<Arc<Peer>> {
+        let ring = self.state.lock().ring.clone();
+        ring.iter().flat_map(|ring| ring.members.values()).cloned().collect()
+    }
+
+    pub(super) fn has_several_members(&self) -> bool {
+        self.state.lock().ring.as_ref().is_some_and(|ring| ring.members.len() > 1)
+    }
+
     /// Requests a refresh if the headers or trailers of a response have another epoch.
     pub(super) fn check_epoch(&self, metadata: &MetadataMap) {
         if let Some(epoch) = metadata.get(EPOCH_HEADER) {

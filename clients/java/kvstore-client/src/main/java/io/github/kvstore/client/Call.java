@@ -6,6 +6,7 @@ import io.github.kvstore.v1.DropIndexRequest;
 import io.github.kvstore.v1.GrantLeaseRequest;
 import io.github.kvstore.v1.QueryServiceGrpc;
 import io.github.kvstore.v1.RevokeLeaseRequest;
+import io.github.kvstore.v1.RollbackRequest;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status.Code;
 import java.util.Optional;
@@ -37,6 +38,15 @@ record Call<Q, R, T>(
         || request instanceof CreateIndexRequest
         || request instanceof DropIndexRequest
         || HistoryCalls.isWrite(request);
+  }
+
+  /** Returns whether a duplicate is harmless, even if it arrives after the call has returned. */
+  boolean mayHedge() {
+    return !isWrite()
+        || RoutingHint.isKeyWrite(request)
+        || request instanceof GrantLeaseRequest
+        || request instanceof RevokeLeaseRequest
+        || request instanceof RollbackRequest;
   }
 
   /** Replaces the UNIMPLEMENTED of a node that lacks QueryService, and keeps other errors. */

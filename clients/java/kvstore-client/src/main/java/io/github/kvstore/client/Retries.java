@@ -1,5 +1,6 @@
 package io.github.kvstore.client;
 
+import io.grpc.Status.Code;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.ThreadLocalRandom;
@@ -20,7 +21,7 @@ final class Retries {
   private final List<Node> unreachable = new ArrayList<>();
   private int count;
   private boolean sent;
-  private KvException unknown; // the last error that left the outcome unknown
+  private volatile KvException unknown; // the last error that left the outcome unknown
 
   /** The deadline is a value of {@link System#nanoTime}. */
   Retries(Transport transport, long deadline) {
@@ -51,6 +52,11 @@ final class Retries {
       throw finalError(error);
     }
     return delay;
+  }
+
+  /** Records that two nodes may have received a write. Any thread may call this. */
+  void hedgedWrite() {
+    unknown = Errors.outcomeUnknown(Code.UNAVAILABLE, "the node did not respond in time");
   }
 
   /** Once an attempt may have applied a write, only a definitive error resolves the outcome. */

@@ -16,6 +16,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
@@ -197,16 +198,33 @@ final class Router {
     }
   }
 
-  private CompletableFuture<Void> checkHealth(Node node) {
+  /** Returns the nodes that calls may be routed to, whether they are healthy or not. */
+  Set<Node> nodes() {
+    Table current = table;
+    return current == null ? Set.of() : Set.copyOf(current.nodes().values());
+  }
+
+  int nodeCount() {
+    Table current = table;
+    return current == null ? 0 : current.nodes().size();
+  }
+
+  /** Runs a health check. */
+  CompletableFuture<Boolean> isServing(Node node) {
     return probe(
             node,
             HEALTH_CHECK,
             Empty.getDefaultInstance(),
             Connection.CONNECT_TIMEOUT,
             (failed, error) -> {})
+        .thenApply(status -> status != null && status.getValue() == SERVING);
+  }
+
+  private CompletableFuture<Void> checkHealth(Node node) {
+    return isServing(node)
         .thenAccept(
-            status -> {
-              if (status != null && status.getValue() == SERVING) {
+            serves -> {
+              if (serves) {
                 node.healthy = true;
               } else {
                 failedAt(node);

@@ -36,6 +36,7 @@ final class Transport {
   private final List<Node> endpoints;
   private final AtomicReference<Node> preferred;
   private final Router router;
+  private final Hedger hedger = new Hedger(this);
   private final VersionCheck versionCheck = new VersionCheck(this);
   private final DefaultLockTtl defaultLockTtl = new DefaultLockTtl();
   private final Map<Object, Runnable> closeHooks = new ConcurrentHashMap<>();
@@ -72,6 +73,10 @@ final class Transport {
 
   Router router() {
     return router;
+  }
+
+  Hedger hedger() {
+    return hedger;
   }
 
   DefaultLockTtl defaultLockTtl() {
@@ -226,6 +231,13 @@ final class Transport {
     if (error.code() != Code.RESOURCE_EXHAUSTED) {
       router.failedAt(node);
     }
+  }
+
+  /** Steers later calls away from a silent node. */
+  void avoid(Node silent, Node substitute) {
+    Node next = endpoints.get((endpoints.indexOf(silent) + 1) % endpoints.size());
+    preferred.compareAndSet(silent, endpoints.contains(substitute) ? substitute : next);
+    router.failedAt(silent);
   }
 
   /**

@@ -19,7 +19,7 @@ import java.util.concurrent.atomic.AtomicReference;
 
 /**
  * One unary call with its attempts, which run one at a time: first at the routed follower and
- * leader, if any, and then at the endpoints.
+ * leader, if any, and then at the endpoints. An attempt at a silent node also has a hedge.
  */
 final class UnaryCall<Q, R> {
   private final Transport transport;
@@ -35,6 +35,7 @@ final class UnaryCall<Q, R> {
   private Node follower;
   private Node leader;
   private volatile Attempt current;
+  private volatile Attempt hedge;
 
   UnaryCall(Transport transport, Call<Q, R, ?> call, Duration timeout, FailoverLimit failover) {
     this.transport = transport;
@@ -71,8 +72,12 @@ final class UnaryCall<Q, R> {
 
   private void cancelIfAbandoned() {
     Attempt attempt = current;
-    if (attempt != null && result.isCancelled()) {
+    Attempt duplicate = hedge;
+    if (attempt != null && (result.isCancelled() || (duplicate != null && result.isDone()))) {
       attempt.cancel("the call was cancelled");
+      if (duplicate != null) {
+        duplicate.cancel("the call was cancelled");
+      }
     }
   }
 
@@ -100,6 +105,9 @@ final class UnaryCall<Q, R> {
       leader = null;
     }
     current = attempt;
+    if (call.mayHedge()) {
+      transport.hedger().watch(attempt);
+    }
     if (!attempt.share()) {
       sendUnary(attempt);
     }
@@ -111,7 +119,7 @@ final class UnaryCall<Q, R> {
       attempt.send();
       cancelIfAbandoned();
     } catch (RuntimeException | LinkageError e) {
-      attempt.leavePipeline();
+      attempt.end();
       // An interceptor failed, or the class path has mismatched gRPC versions.
       String message = "cannot start the call: " + e;
       KvException error =
@@ -130,6 +138,14 @@ final class UnaryCall<Q, R> {
   }
 
   private void retry(Attempt failed, KvException error) {
+    if (failed.original != null) {
+      if (Errors.isRetryable(error) || error instanceof DeadlineExceededException) {
+        transport.hedger().watch(failed.original);
+      } else {
+        fail(error);
+      }
+      return;
+    }
     if (failed.retryOnTimeout && error instanceof DeadlineExceededException) {
       if (failover != null) {
         failover.recordTimeout();
@@ -153,7 +169,8 @@ final class UnaryCall<Q, R> {
     Threads.schedule(() -> due.complete(null), nanos);
   }
 
-  private final class Attempt extends ClientCall.Listener<R> implements Pipeline.Listener {
+  private final class Attempt extends ClientCall.Listener<R>
+      implements Pipeline.Listener, Hedger.Wait {
     private final Node node;
     private final Deadline limit;
     private final boolean retryOnTimeout;
@@ -163,6 +180,8 @@ final class UnaryCall<Q, R> {
     private final SendDetector sendDetector = new SendDetector();
     private final AtomicBoolean isCounted = new AtomicBoolean();
     private R response;
+    private Attempt original; // the attempt that this one duplicates, or null
+    private volatile boolean hasEnded;
 
     Attempt(Node node, long nanos, boolean retryOnTimeout) {
       this.node = node;
@@ -180,7 +199,34 @@ final class UnaryCall<Q, R> {
       return !isAlone && node.pipeline.add(transport, call, limit, this);
     }
 
-    void leavePipeline() {
+    @Override
+    public Node node() {
+      return node;
+    }
+
+    @Override
+    public boolean isOver() {
+      return hasEnded || result.isDone();
+    }
+
+    @Override
+    public void hedge(Node substitute) {
+      // The attempt sets `hasEnded` before it reads the outcome, so no hedge is sent unnoticed.
+      if (call.isWrite() && !isOver()) {
+        retries.hedgedWrite();
+      }
+      if (!isOver() && !transport.isClosed()) {
+        var duplicate = new Attempt(substitute, deadline - System.nanoTime(), false);
+        duplicate.original = this;
+        hedge = duplicate;
+        sendUnary(duplicate);
+      }
+    }
+
+    /** Ends the attempt's part in pipelining and hedging. */
+    void end() {
+      hasEnded = true;
+      transport.hedger().forget(this);
       if (isCounted.getAndSet(false)) {
         transport.smallCalls.decrementAndGet();
       }
@@ -235,8 +281,10 @@ final class UnaryCall<Q, R> {
     public void onClose(Status status, Metadata trailers) {
       Threads.markResponseThread();
       if (status.isOk() && response != null) {
-        leavePipeline();
-        result.complete(response);
+        end();
+        if (result.complete(response) && hedge != null && hedge.original == this) {
+          transport.hedger().pause();
+        }
       } else {
         onFailure(status, trailers, sendDetector.isSent());
       }
@@ -259,7 +307,7 @@ final class UnaryCall<Q, R> {
 
     @Override
     public void onError(com.google.rpc.Status status) {
-      leavePipeline();
+      end();
       if (!result.isDone()) {
         retry(this, Errors.of(status, call.isWrite()));
       }
@@ -267,7 +315,7 @@ final class UnaryCall<Q, R> {
 
     @Override
     public void onFailure(Status status, Metadata trailers, boolean sent) {
-      leavePipeline();
+      end();
       if (!result.isDone()) {
         transport.router().observeEpoch(trailers);
         KvException error =
