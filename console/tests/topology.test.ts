@@ -63,7 +63,10 @@ test("an observer selects a shard by keyboard, and sees no actions", () =>
           .waitFor();
       }
       assert.equal(await page.locator(".replica[aria-pressed=true]").count(), 3);
-      assert.equal(await page.getByRole("button", { name: /Cordon|Drain|Check|Move/ }).count(), 0);
+      assert.equal(
+        await page.getByRole("button", { name: /Cordon|Drain|Check|Move|Leader zones/ }).count(),
+        0,
+      );
       await page.goto(`${cluster.url}#/node?id=n4&tab=settings`);
       await page.getByRole("heading", { name: "Operations" }).waitFor();
       assert.equal(await page.getByRole("link", { name: /Settings|Slowest/ }).count(), 0);
@@ -210,6 +213,34 @@ test("a drain empties a node, and undoing it brings replicas back", () =>
     await button(page, "Undo drain").click();
     await eventually(async () => (await replicasOn("n5")).length > 0 && settled());
     await card(page, "n5").getByRole("toolbar").waitFor();
+  }));
+
+test("an admin switches the leaders to another zone, and spreads them again", () =>
+  cluster.visit("#/cluster", async (page) => {
+    const zoneOf = (id: string) => cluster.node(id).settings["kvstore.node.zone"];
+    const leadersAreIn = (zone: string) =>
+      eventually(async () => (await listShards()).every(({ leader }) => zoneOf(leader) === zone));
+    const choose = async (...zones: string[]) => {
+      await button(page, "Leader zones").click();
+      for (const [position, zone] of zones.entries()) {
+        await page.getByLabel(`Zone ${position + 1}`, { exact: true }).selectOption(zone);
+      }
+      await assertAccessible(page, "leader zones");
+      await button(page, "Move leaders").click();
+    };
+
+    await choose("eu-west-1a", "eu-west-1b");
+    await page.getByRole("heading", { name: "eu-west-1a Leader zone 1" }).waitFor();
+    await leadersAreIn("eu-west-1a");
+
+    await choose("eu-west-1b");
+    await page.getByRole("heading", { name: "eu-west-1a Leader zone 2" }).waitFor();
+    await leadersAreIn("eu-west-1b");
+
+    await choose("");
+    await page.getByText("Leader zone 1").waitFor({ state: "detached" });
+    assert.equal((await admin.getClusterSettings({})).settings?.leaderZones, undefined);
+    await eventually(settled);
   }));
 
 test("a node that is down says why details are missing, and a check does not pass", () =>

@@ -31,6 +31,9 @@ NO_CONTROLLER = "--set controller.enabled=false"
 INVALID_VALUES = {
     "replicaCount=5": "replicaCount",
     "minReplicas=2": "minReplicas",
+    "leaderZones={a,a}": "leaderZones",
+    r"leaderZones={a\,b}": "leaderZones",
+    "leaderZones={a},image.tag=0.6.0": "needs release 0.7.0",
     "persistence.size=10GB": "size",
     "tls.enabled=true": "exactly one of",
     "tls.existingSecret=a": "TLS is off",
@@ -133,6 +136,14 @@ def schedule_job_sets_continuous_backup(plane: ControlPlane) -> None:
         job = specs(render(plane, f"{BACKUP} {flags}"))["Job/kvstore-backup-schedule"]
         arguments = job["template"]["spec"]["containers"][0]["args"]
         assert [word for word in arguments if word.startswith(("--continuous", "--point"))] == expected, values
+
+
+def job_sets_the_leader_zones(plane: ControlPlane) -> None:
+    assert "Job/kvstore-leader-zones" not in specs(render(plane))
+    for zones, expected in {'["east", "west"]': "east,west", "[]": ""}.items():
+        job = specs(render(plane, f"{TLS} --set-json 'leaderZones={zones}'"))["Job/kvstore-leader-zones"]
+        [container] = job["template"]["spec"]["containers"]
+        assert container["args"][:3] == ["cluster", "settings", f"--leader-zones={expected}"], zones
 
 
 def examples_pass_validation(plane: ControlPlane) -> None:
@@ -269,6 +280,7 @@ def main() -> None:
         (certificate_values_reach_the_nodes_and_prometheus, ()),
         (schedule_job_follows_node_affinity, ()),
         (schedule_job_sets_continuous_backup, ()),
+        (job_sets_the_leader_zones, ()),
         (examples_pass_validation, ()),
         (releases_keep_pods_and_volumes, ("helm3",)),
         (releases_keep_pods_and_volumes, ("helm4",)),

@@ -11,6 +11,7 @@ import { Button, CliHint, Icon, PageHeader } from "../ui/index.js";
 import { CheckButton, CheckCard } from "./check.js";
 import { Legend, ShardReplicas } from "./chips.js";
 import { MoveLeader } from "./leader.js";
+import { LeaderZoneBadge, LeaderZonesButton } from "./leader-zones.js";
 import { Links } from "./links.js";
 import { Moves } from "./moves.js";
 import { NodeCard } from "./node-card.js";
@@ -41,7 +42,12 @@ function ClusterMap(props: ClusterProps) {
       <PageHeader
         title="Cluster map"
         description={facts.filter(Boolean).join(", ")}
-        actions={<CheckButton {...props} />}
+        actions={
+          <>
+            <LeaderZonesButton {...props} />
+            <CheckButton {...props} />
+          </>
+        }
       />
       <UnknownShard {...props} />
       <SplitCountdown {...props} />
@@ -55,7 +61,8 @@ function ClusterMap(props: ClusterProps) {
         {zones.map(([zone, members]) => (
           <section key={zone} class={hasZones ? "zone" : undefined}>
             <h2 class={hasZones ? undefined : "sr-only"}>
-              <Icon icon={MapPin} size={14} /> {zone || (hasZones ? "No zone" : "Nodes")}
+              <Icon icon={MapPin} size={14} /> {zone || (hasZones ? "No zone" : "Nodes")}{" "}
+              <LeaderZoneBadge {...props} zone={zone} />
             </h2>
             <div class="zone-nodes">
               {members.map((node) => (

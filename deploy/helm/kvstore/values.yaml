@@ -12,6 +12,10 @@ imagePullSecrets: []
 # With 0, you set the number with `kubectl scale`.
 minReplicas: 3
 
+# The zones for leaders, best first, such as [us-east-1a, us-east-1b]. [] spreads the leaders over all zones,
+# and null leaves the cluster's list as it is.
+leaderZones: null
+
 controller:
   # A small pod that enforces minReplicas, and prevents pods that lost their volumes from creating a second cluster.
   # Set to false if you may not create a Role, or if pods may not reach the Kubernetes API.

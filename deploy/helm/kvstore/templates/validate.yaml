@@ -32,6 +32,10 @@
   {{- end }}
 {{- end }}
 
+{{- if and (kindIs "slice" .Values.leaderZones) (regexMatch `^v?0\.[0-6]\b` (.Values.image.tag | default "")) }}
+  {{- fail (printf "leaderZones needs release 0.7.0 or later, but image.tag is %s" .Values.image.tag) }}
+{{- end }}
+
 {{- /* Rejects an upgrade that drops a value on which the running cluster depends. `helm template` sees no cluster. */}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- range dig "spec" "template" "spec" "containers" list $live }}
