@@ -191,6 +191,36 @@ fn leaders_leave_a_lost_region_for_the_next_zone_and_return() {
     });
 }
 
+/// The cut strands transactions between their phases, at a different phase for each delay.
+#[test]
+fn locks_of_a_lost_coordinator_end_soon_after_the_election() {
+    for delay_ms in [20, 35, 50] {
+        run(async |client, cluster| {
+            let transact = async {
+                let api = client.deployment.services(cluster.nodes_in("east")[0]).api;
+                let batch = v1::BatchPutRequest {
+                    entries: (0..20).map(|key| (format!("k{key}"), "1".to_owned())).collect(),
+                    request_id: Some(client.world.request_id()),
+                    ..Default::default()
+                };
+                api.batch_put(batch, Call::within(Caller::OPEN, None, api.limits())).await
+            };
+            let retry = async {
+                sleep(Duration::from_millis(delay_ms)).await;
+                cut_off(cluster, "east");
+                let start = Instant::now();
+                slowest_put(client, cluster.nodes_in("west")[0]).await.map(|_| start.elapsed())
+            };
+
+            let (stranded, elapsed) = tokio::join!(transact, retry);
+            assert!(stranded.is_err(), "the cut came after the commit");
+            println!("the keys were writable after {elapsed:?}");
+            assert!(elapsed? < Duration::from_secs(2));
+            Ok(())
+        });
+    }
+}
+
 #[test]
 fn switchover_moves_all_leaders_and_fails_no_write() {
     run(async |client, cluster| {

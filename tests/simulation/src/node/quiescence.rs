@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
+use super::scenarios::{GROUP, PATIENCE, SEEDS, put, shape, start_led_by_first, timers_only, wait};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::Replica;
 use crate::sim::cluster::{Cluster, Shape};
@@ -25,10 +25,14 @@ fn all_sleep(cluster: &Cluster) -> bool {
 /// Runs the given scenario on a quiesced group. The time for which the group has been quiesced
 /// varies with the seed.
 fn while_asleep(story: impl AsyncFn(&Cluster)) {
+    while_asleep_in(&shape(), story);
+}
+
+fn while_asleep_in(shape: &Shape, story: impl AsyncFn(&Cluster)) {
     for seed in 0..SEEDS {
         println!("seed {seed}");
         simulate(seed, async || {
-            let cluster = led_by_first(seed).await;
+            let cluster = start_led_by_first(shape.clone(), seed).await;
             wait("the group quiesces", || all_sleep(&cluster)).await;
             sleep(Duration::from_millis(1_300 * seed)).await;
             story(&cluster).await;
@@ -87,14 +91,15 @@ fn reads_leave_a_group_quiesced_and_a_write_wakes_it_at_once() {
 #[test]
 #[ignore = "long"]
 fn crashed_quiesced_leader_is_replaced_without_a_request() {
-    let dies = |expected| {
-        while_asleep(async |cluster| {
+    let dies = |shape: Shape, expected| {
+        while_asleep_in(&shape, async |cluster| {
             cluster.crash(0, true);
             assert_eq!(is_replaced(cluster, 3).await, expected);
         });
     };
-    dies(true);
-    injected_bugs::with(Bug::DeepSleep, || dies(false));
+    dies(shape(), true);
+    dies(timers_only(), true);
+    injected_bugs::with(Bug::DeepSleep, || dies(timers_only(), false));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster::Capability;
 use crate::command::Outcome;
 use crate::db::node::LogLimits;
 use crate::error::Reason;
@@ -50,7 +51,16 @@ fn ends(story: impl FnOnce() + Send + 'static) {
 
 /// Starts a cluster that node 0 leads, and commits one write.
 pub(super) async fn led_by_first(seed: u64) -> Arc<Cluster> {
-    let cluster = Cluster::new(shape(), seed);
+    start_led_by_first(shape(), seed).await
+}
+
+/// Returns the shape of a cluster without early elections, in which only Raft's timers replace a leader.
+pub(super) fn timers_only() -> Shape {
+    Shape { version_max: Some(Capability::FastFailover.since() - 1), ..shape() }
+}
+
+pub(super) async fn start_led_by_first(shape: Shape, seed: u64) -> Arc<Cluster> {
+    let cluster = Cluster::new(shape, seed);
     cluster.start_all().await.expect("empty disks that work");
     wait("the first node leads", || cluster.leader(GROUP) == Some(0)).await;
     put(&cluster, 0, 1).await;
@@ -455,7 +465,8 @@ fn writes_wait_while_leadership_goes_to_an_isolated_node() {
 /// Returns whether the acknowledged write is readable at the end, or `None` if the seed does not
 /// elect node 2.
 async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
-    let cluster = led_by_first(seed).await;
+    // An early election would always choose node 1.
+    let cluster = start_led_by_first(timers_only(), seed).await;
     cluster.set_sync_ms_max(1, 2_000);
     sleep(Duration::from_millis(10)).await;
     cluster.crash(0, true);
