@@ -107,8 +107,6 @@ async def scan(setup: Setup, **options: Any) -> None:
 
 
 async def paged_scan(setup: Setup) -> None:
-    with pytest.raises(DeadlineExceeded):
-        await scan(setup, filter=FILTER)
     await scan(setup, filter=FILTER)
 
 
@@ -154,12 +152,8 @@ async def lock_put(setup: Setup) -> None:
 async def lock_release(setup: Setup) -> None:
     held = await call(setup.kv.lock, setup.key, ttl=600)
     setup.relay.frozen = True
-    with pytest.raises(OutcomeUnknown):
-        await call(held.release)
-
-    # The revocation goes to the next endpoint.
-    while await setup.direct.get(setup.key):  # noqa: ASYNC110
-        await asyncio.sleep(0.05)
+    await call(held.release)
+    assert await setup.direct.get(setup.key) is None
 
 
 Scenario = Callable[[Setup], Awaitable[None]]
