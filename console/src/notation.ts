@@ -60,7 +60,9 @@ export function nativeKey(text: string): string {
   if (!etcdMode) {
     return text;
   }
-  return Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte))
+  // `keyText` escapes a key's own isolates, so these were copied from `visibleKey`.
+  const typed = text.replace(/[\u2068\u2069]/g, "");
+  return Array.from(new TextEncoder().encode(typed), (byte) => String.fromCharCode(byte))
     .join("")
     .replace(/\\x([\da-fA-F]{2})/g, (_, digits) => String.fromCharCode(Number(`0x${digits}`)));
 }
