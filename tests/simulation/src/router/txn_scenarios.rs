@@ -463,8 +463,10 @@ fn commits_with_delays(delay_ms: std::ops::RangeInclusive<u64>) {
         let nodes = Nodes::start(shape, 0).await;
         nodes.cluster.network.set_weather(Weather { delay_ms, lost_of_1000: 0 });
         let leaders = nodes.all().map(async |node| {
+            // A new router would treat each pass as the first one after an election.
+            let router = nodes.router(node);
             loop {
-                nodes.router(node).end_left_transactions().await;
+                router.end_left_transactions().await;
                 sleep(Duration::from_millis(50)).await;
             }
         });
