@@ -128,7 +128,7 @@ const BYPASSES_ENCRYPTION: [&str; 6] = [
 ];
 
 /// The paths in `internal/` that may bypass it.
-const MAY_BYPASS_ENCRYPTION: [&str; 11] = [
+const MAY_BYPASS_ENCRYPTION: [&str; 12] = [
     // The encryption itself.
     "encryption/",
     "server/src/server/encryption",
@@ -140,8 +140,9 @@ const MAY_BYPASS_ENCRYPTION: [&str; 11] = [
     "server/src/server/full_disk.rs",
     "server/src/server/etcd.rs",
     "server/src/server/secret_file.rs",
-    // These write the user's own input, and logs.
+    // These write the user's own input or export, and logs.
     "transfer/src/batch/input.rs",
+    "transfer/src/table/writer.rs",
     "cli/src/cli/dev.rs",
     "cli/src/cli/test_server.rs",
 ];
