@@ -124,12 +124,7 @@ impl Node {
 
         let is_suspected = || self.failover.silences.lock().counts(&peer);
         let ping = async {
-            let responds = async {
-                while !self.settings.responds(&peer).await {
-                    sleep(self.settings.heartbeat_interval).await;
-                }
-            };
-            let has_responded = timeout_at(suspect_at + timeout, responds).await.is_ok();
+            let has_responded = self.responds_by(&peer, suspect_at + timeout).await;
 
             self.failover.silences.lock().pinged.remove(&peer);
             has_responded && Instant::now() < timers_expire_at
@@ -173,12 +168,20 @@ impl Node {
         voters: &BTreeSet<NodeName>,
         deadline: Instant,
     ) -> BTreeSet<NodeName> {
-        let pings = voters.iter().map(|node| timeout_at(deadline, self.settings.responds(node)));
-        let responses = join_all(pings).await;
-
-        // A refused ping does not count, because it delays no poll.
+        let responses = join_all(voters.iter().map(|node| self.responds_by(node, deadline))).await;
         let voters = voters.iter().zip(responses);
-        voters.filter(|(_, response)| response.is_err()).map(|(node, _)| node.clone()).collect()
+        voters.filter(|(_, has_responded)| !has_responded).map(|(node, _)| node.clone()).collect()
+    }
+
+    /// Pings `peer` until it responds, and returns false at `deadline`. A ping fails early when its
+    /// connection is closed, which does not show whether the peer is silent.
+    async fn responds_by(&self, peer: &NodeName, deadline: Instant) -> bool {
+        let pings = async {
+            while !self.settings.responds(peer).await {
+                sleep(self.settings.heartbeat_interval).await;
+            }
+        };
+        timeout_at(deadline, pings).await.is_ok()
     }
 
     /// Opens the lanes that only a leader and its followers use. Their handshakes would otherwise
