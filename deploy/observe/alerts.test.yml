@@ -102,12 +102,12 @@ tests:
         alertname: KvstoreAlarmPage
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1, name: read_only, severity: page }
-            exp_annotations: { summary: "n1: read_only", description: "Run `kvstore doctor` for the remedy." }
+            exp_annotations: { summary: "n1: read_only", description: "Run `kvstore doctor` for the remedy, and see docs/incidents.md." }
       - eval_time: 2m
         alertname: KvstoreAlarmWarn
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1, name: backup_old, severity: warn }
-            exp_annotations: { summary: "n1: backup_old", description: "Run `kvstore doctor` for the remedy." }
+            exp_annotations: { summary: "n1: backup_old", description: "Run `kvstore doctor` for the remedy, and see docs/incidents.md." }
 
   - interval: 1m
     input_series:

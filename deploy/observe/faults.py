@@ -321,6 +321,19 @@ def blocked_link(stage: Stage) -> None:
     first.clears("bad_link")
 
 
+def other_secret(stage: Stage) -> None:
+    """Restarts a node with another cluster secret."""
+    secret = os.urandom(24).hex()
+    first, _, third = stage.three(KVSTORE_CLUSTER_SECRET=secret)
+    third.kill()
+    third.start(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex())
+    first.raises("secret_mismatch")
+
+    third.kill()
+    third.start(KVSTORE_CLUSTER_SECRET=secret)
+    first.clears("secret_mismatch")
+
+
 def filling_disk(stage: Stage) -> None:
     """Takes 1 MiB of the disk every two minutes."""
     node = stage.one()
@@ -626,7 +639,7 @@ STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
     *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume, wiped_seed, neglected_authority),
-    *(stalled_resharding, full_tenant),
+    *(stalled_resharding, full_tenant, other_secret),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

@@ -10,7 +10,9 @@ use crate::backup::Agent;
 use crate::cluster::{BackupPlan, NodeName};
 use crate::node::Node;
 use crate::peers::transport::Transport as _;
-use crate::peers::{LocalPeer, PeerTransport, SentBytes, cluster_conflict};
+use crate::peers::{
+    LocalPeer, PeerTransport, SentBytes, cluster_conflict, peers_with_other_secrets,
+};
 use crate::raft::Replica;
 use crate::raft::log::LogStore;
 use crate::router::Router;
@@ -82,6 +84,11 @@ impl Components {
     /// Describes another cluster that uses the address of this node or of a peer.
     pub(crate) fn conflict(&self) -> Option<String> {
         cluster_conflict(&self.local)
+    }
+
+    /// Returns the peers whose cluster secret differs from this node's.
+    pub(crate) fn secret_mismatches(&self) -> Vec<String> {
+        peers_with_other_secrets(&self.local)
     }
 
     /// Returns the cluster's backup schedule and the result of the last backup.

@@ -246,6 +246,7 @@ impl Monitor {
             restore_points: self.components.agent.restore_point_lag(),
             other_history: self.components.agent.running_copy(),
             other_cluster: self.components.conflict(),
+            secret_mismatches: self.components.secret_mismatches(),
             ..AlarmSignals::default()
         };
         if let Some(tls) = &self.tls {

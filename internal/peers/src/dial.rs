@@ -134,20 +134,33 @@ async fn dial_with(
     endpoint: &Endpoint,
     keep_alive: KeepAlive,
 ) -> Result<PeerConnection, DialError> {
-    with_either_secret(local, |form| dial_once(local, node, endpoint, keep_alive, form)).await
+    let peer = node.map_or_else(|| endpoint.to_string(), ToString::to_string);
+    with_either_secret(local, peer, |form| dial_once(local, node, endpoint, keep_alive, form)).await
 }
 
 /// Runs `attempt` with this node's secret, and again with the legacy secret if the peer may need that.
+/// Records whether the secrets of this node and `peer` differ.
 async fn with_either_secret<T, F: Future<Output = Result<T, DialError>>>(
     local: &LocalPeer,
+    peer: String,
     attempt: impl Fn(SecretForm) -> F,
 ) -> Result<T, DialError> {
-    match attempt(SecretForm::Current).await {
-        Err(DialError::Refused(rejection))
-            if local.retries_with_legacy_secret(rejection.reason) => {}
-        result => return result,
+    let mut result = attempt(SecretForm::Current).await;
+    if let Err(DialError::Refused(rejection)) = &result
+        && local.retries_with_legacy_secret(rejection.reason)
+    {
+        result = attempt(SecretForm::Legacy).await;
+        result = result.inspect(|_| local.legacy_policy.note_older_peer());
     }
-    attempt(SecretForm::Legacy).await.inspect(|_| local.legacy_policy.note_older_peer())
+
+    match &result {
+        Ok(_) => local.secret_mismatches.clear(&peer),
+        Err(DialError::Refused(rejection)) if rejection.reason == Reason::SecretsDiffer => {
+            local.secret_mismatches.record(peer);
+        }
+        Err(_) => {}
+    }
+    result
 }
 
 async fn dial_once(
@@ -181,7 +194,8 @@ pub(super) async fn dial_direct(
     node: &NodeName,
     endpoint: &Endpoint,
 ) -> Result<Option<DirectStream>, DialError> {
-    with_either_secret(local, |form| dial_direct_once(local, node, endpoint, form)).await
+    let attempt = |form| dial_direct_once(local, node, endpoint, form);
+    with_either_secret(local, node.to_string(), attempt).await
 }
 
 async fn dial_direct_once(

@@ -17,6 +17,7 @@
 //! | `files/` | resumable file transfers |
 //! | `bootstrap` | forming a new cluster: [`form()`] |
 //! | `other_cluster` | evidence of another cluster at the same addresses |
+//! | `secret_mismatch` | the peers whose cluster secret differs |
 //! | `join` | joining an existing cluster: [`join()`] |
 //! | `admit` | the server side of joining: [`AdmissionHandler`] |
 //! | `batch` | batching of frames |
@@ -71,6 +72,7 @@ mod other_cluster;
 mod progress;
 mod rejection;
 mod round_trip;
+mod secret_mismatch;
 mod service;
 mod sessions;
 mod tls_info;
@@ -91,6 +93,7 @@ pub use self::local::{Addresses, LocalPeer, set_cluster_version, set_plaintext_s
 pub use self::other_cluster::cluster_conflict;
 pub use self::progress::{Progress, TransferStatus, TransferUrgency};
 pub use self::rejection::{PeerRejection, Reason};
+pub use self::secret_mismatch::peers_with_other_secrets;
 pub use self::service::{PeerServer, PeerService, serve_direct_from};
 pub use self::tls_info::TlsInfo;
 use self::transport::IN_FLIGHT_BYTES_MAX;

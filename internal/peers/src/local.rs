@@ -23,6 +23,7 @@ use super::handshake::{PeerIdentity, Secret};
 use super::legacy_secret::LegacyPolicy;
 use super::other_cluster::ClusterEvidence;
 use super::rejection::{PeerRejection, Reason};
+use super::secret_mismatch::SecretMismatches;
 use super::tls_info::TlsInfo;
 use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::Endpoint;
@@ -96,6 +97,7 @@ pub struct LocalPeer {
     pub(super) peer_connected: Notify,
     pub(super) crash_detector: Arc<CrashDetector>,
     pub(super) evidence: ClusterEvidence,
+    pub(super) secret_mismatches: SecretMismatches,
     standing: watch::Sender<MembershipState>,
     places: watch::Sender<KnownAddresses>,
     /// The address at which each node was last reached.
@@ -133,6 +135,7 @@ impl LocalPeer {
             peer_connected: Notify::new(),
             crash_detector: Arc::default(),
             evidence: ClusterEvidence::default(),
+            secret_mismatches: SecretMismatches::default(),
             standing: watch::Sender::new(standing),
             places: watch::Sender::new(KnownAddresses {
                 listed: Arc::new(addresses.clone()),

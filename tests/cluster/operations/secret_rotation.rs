@@ -61,6 +61,33 @@ async fn node_rejoins_in_every_step_and_the_old_secret_is_revoked() {
 
     restart(&mut cluster, 2, &[OLD]);
     cluster.logs(2, "the cluster secrets differ").await;
+
+    let names_both_sides = |report: &str| {
+        report.contains("n1, n2: its cluster secret differs from that of n3")
+            && report.contains("n3: its cluster secret differs from that of n1, n2")
+    };
+    let report = doctor_until(&cluster, names_both_sides).await;
+    assert!(!report.contains("firewall") && report.contains("docs/incidents.md"), "{report}");
+
+    // Follow the remedy.
+    reload(&cluster, 2, &[NEW]).await;
+    cluster.nodes[2].ready().await;
+    doctor_until(&cluster, |report| !report.contains("secret differs")).await;
+}
+
+/// Returns the first report of `doctor` that satisfies `is_expected`.
+async fn doctor_until(cluster: &Cluster, is_expected: impl Fn(&str) -> bool) -> String {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let output = cluster.command(&["doctor"]).output().expect("the program is built");
+        let report = String::from_utf8(output.stdout).expect("text");
+        if is_expected(&report) {
+            return report;
+        }
+
+        assert!(Instant::now() < deadline, "{report}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Release 0.6.0 authenticates with the whole first line, even if that is a comment.

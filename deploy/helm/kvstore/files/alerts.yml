@@ -72,11 +72,11 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.name }}"
-          description: "Run `kvstore doctor` for the remedy."
+          description: "Run `kvstore doctor` for the remedy, and see docs/incidents.md."
 
       - alert: KvstoreAlarmWarn
         expr: max by (job, instance, name) (kvstore_alarms{severity="warn"}) > 0
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.name }}"
-          description: "Run `kvstore doctor` for the remedy."
+          description: "Run `kvstore doctor` for the remedy, and see docs/incidents.md."

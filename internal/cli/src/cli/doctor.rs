@@ -45,6 +45,9 @@ Exit codes: 0 no problems, 1 problems found.";
 /// The notice for a response without the lag of the voters.
 pub(super) const LAG_UNCHECKED: &str = "note: lagging replicas were not checked; for that check, use a member with release 0.6.0 or later as --endpoint";
 
+/// Follows the findings.
+const INCIDENTS: &str = "note: docs/incidents.md has the procedures for common incidents";
+
 /// Maximum tolerated clock skew in seconds. Token and certificate expiry depend on the clocks.
 const CLOCK_SKEW_MAX: f64 = 1.0;
 
@@ -110,6 +113,8 @@ impl Doctor {
             if findings.is_empty() {
                 let nodes = count(answered as u64, "node answers", "nodes answer");
                 lines.push(format!("nothing is wrong: {nodes}"));
+            } else {
+                lines.push(INCIDENTS.to_owned());
             }
             lines.extend(largest.lines);
             if answered > 1 && !health.lag_checked {
@@ -281,7 +286,8 @@ fn add_full_disk(alarms: &mut Vec<Alarm>, node: &str) {
         name: name.to_owned(),
         severity: "page".to_owned(),
         text: "rejects writes for lack of disk space".to_owned(),
-        remedy: "free up disk space, or delete keys".to_owned(),
+        remedy: "free up disk space, or delete keys; see docs/incidents.md, The disk fills"
+            .to_owned(),
         nodes: vec![node.to_owned()],
     });
 }

@@ -15,6 +15,9 @@ const BAD_STATES: [&str; 3] = ["slow", "flapping", DOWN];
 /// The name of the nodes' alarm, and of the findings that replace it.
 const BAD_LINK: &str = "bad_link";
 
+/// The alarm that explains a link that is down although the network works.
+const SECRET_MISMATCH: &str = "secret_mismatch";
+
 /// The alarms whose remedies are destructive if a node only appears to be lost.
 const QUORUM_ALARMS: [&str; 2] = ["no_leader", "at_risk"];
 
@@ -97,22 +100,31 @@ impl Network {
             }
         }
 
-        let links = bad.iter().map(|(ends, link)| link_finding(*ends, link));
+        let mismatches = alarms.iter().filter(|alarm| alarm.name == SECRET_MISMATCH);
+        let mismatched: BTreeSet<_> = mismatches.flat_map(|alarm| alarm.nodes.clone()).collect();
+        let links = bad.iter().map(|(ends, link)| link_finding(*ends, link, &mismatched));
         let unexplained = silent.iter().filter(|node| !is_on_bad_link(&node.id));
         let nodes = unexplained.map(|node| silent_finding(node, running.contains(&*node.id)));
         alarms.into_iter().chain(links).chain(nodes).collect()
     }
 }
 
-fn link_finding([first, second]: [&str; 2], link: &PeerLink) -> Finding {
+/// Describes a bad link. `mismatched` has the nodes that report a peer with another secret.
+fn link_finding(ends: [&str; 2], link: &PeerLink, mismatched: &BTreeSet<String>) -> Finding {
+    let [first, second] = ends;
     let detail = match link.round_trip_seconds {
         _ if link.state == DOWN => ", although both nodes are running".to_owned(),
         Some(seconds) => format!(", with round trips of {}", time(seconds)),
         None => String::new(),
     };
     let text = format!("the link between {first} and {second} is {}{detail}", link.state);
-    let remedy = "check the firewalls, routes and bandwidth between the nodes; kvstore node links shows all links";
-    Finding::warn(BAD_LINK, &[first, second], text, remedy)
+
+    let remedy = if link.state == DOWN && ends.iter().any(|end| mismatched.contains(*end)) {
+        "first correct the cluster secrets, which differ as reported above"
+    } else {
+        "check the firewalls, routes and bandwidth between the nodes; kvstore node links shows all links"
+    };
+    Finding::warn(BAD_LINK, &ends, text, remedy)
 }
 
 fn silent_finding(SilentNode { id, reason }: &SilentNode, is_running: bool) -> Finding {

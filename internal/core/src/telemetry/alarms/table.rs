@@ -1,7 +1,7 @@
 //! The definitions of all alarms, and the inputs from which they are evaluated.
 //!
-//! A new alarm needs a row here and a mention in `proto/kvstore/admin/v1/admin.proto`. The alarm
-//! reference is generated from this table. Names never change, because Prometheus rules use them.
+//! A new alarm needs a row here and a story in `deploy/observe/faults.py`. The alarm reference is
+//! generated from this table. Names never change, because Prometheus rules use them.
 
 use std::time::Duration;
 
@@ -113,6 +113,8 @@ pub struct AlarmSignals {
     pub mismatched_lists: Vec<String>,
     /// Descriptions of the cluster secrets and keys that could be guessed, and of ignored secrets.
     pub weak_secrets: Vec<String>,
+    /// The peers whose cluster secret differs from this node's.
+    pub secret_mismatches: Vec<String>,
     /// The reason why the security directory or the secret file cannot be loaded.
     pub security_reload_error: Option<String>,
     /// The reason why the running resharding is stalled.
@@ -164,7 +166,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let shards = list_names(&inputs.leaderless)?;
             Some(format!("no leader for {shards}: reads and writes are rejected"))
         },
-        remedy: "start the nodes or repair the links that kvstore doctor reports; only if nodes are permanently lost, run kvstore cluster recover",
+        remedy: "start the nodes or repair the links that kvstore doctor reports; only if nodes are permanently lost, run kvstore cluster recover; see docs/incidents.md, Writes fail",
     },
     AlarmDefinition {
         name: "at_risk",
@@ -175,7 +177,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let shards = list_names(&inputs.at_risk)?;
             Some(format!("one more node failure would stop reads and writes of {shards}"))
         },
-        remedy: "start or repair the node or link that kvstore doctor reports; only if a node is permanently lost, run kvstore node remove --force",
+        remedy: "start or repair the node or link that kvstore doctor reports; only if a node is permanently lost, run kvstore node remove --force; see docs/incidents.md, Writes fail",
     },
     AlarmDefinition {
         name: "degraded",
@@ -183,7 +185,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         severity: Warn,
         after: Duration::ZERO,
         condition: |inputs, _| Some(format!("degraded: {}", list_names(&inputs.degraded)?)),
-        remedy: "check the disk and CPU of the degraded node; it gets its leaderships back after a stable period",
+        remedy: "check the disk and CPU of the degraded node; it gets its leaderships back after a stable period; see docs/incidents.md, A node is unready",
     },
     AlarmDefinition {
         name: "read_only",
@@ -193,7 +195,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         condition: |inputs, _| {
             inputs.is_read_only.then(|| "a write or sync failed: the node is read-only".to_owned())
         },
-        remedy: "check the node's disk, then restart the node",
+        remedy: "check the node's disk, then restart the node; see docs/incidents.md, Writes fail",
     },
     AlarmDefinition {
         name: "disk_full",
@@ -213,7 +215,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
                 format!("{free} MiB of disk space is free, but writes need more than {reserve} MiB")
             })
         },
-        remedy: "free up disk space, or delete keys",
+        remedy: "free up disk space, or delete keys; see docs/incidents.md, The disk fills",
     },
     AlarmDefinition {
         name: "disk_filling",
@@ -226,7 +228,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let text = || format!("the disk will be full in {hours} hours at the current rate");
             (left < FULL_WITHIN[usize::from(is_raised)]).then(text)
         },
-        remedy: "enlarge the node's disk, or add nodes with kvstore node add",
+        remedy: "enlarge the node's disk, or add nodes with kvstore node add; see docs/incidents.md, The disk fills",
     },
     AlarmDefinition {
         name: "slow_disk",
@@ -438,7 +440,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let groups = list_names(&inputs.stalled_commits)?;
             Some(format!("commits have stopped in {groups}: writes do not complete"))
         },
-        remedy: "check the disks of the group's replicas, and their links with kvstore node links",
+        remedy: "check the disks of the group's replicas, and their links with kvstore node links; see docs/incidents.md, Writes fail",
     },
     AlarmDefinition {
         name: "replica_stalled",
@@ -449,7 +451,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let replicas = list_names(&inputs.stalled_replicas)?;
             Some(format!("replicas have stopped advancing: {replicas}"))
         },
-        remedy: "check the disk and the log of the replica's node, and its links with kvstore node links",
+        remedy: "check the disk and the log of the replica's node, and its links with kvstore node links; see docs/incidents.md, A node is unready",
     },
     AlarmDefinition {
         name: "bad_link",
@@ -528,7 +530,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         condition: |inputs, _| {
             Some(format!("{} used at least 80 % of a quota", tenants_have(inputs.filling_tenants)?))
         },
-        remedy: "find the tenant with kvstore doctor or kvstore quota tenants; delete some of its data, or raise its limit with kvstore quota set",
+        remedy: "find the tenant with kvstore doctor or kvstore quota tenants; delete some of its data, or raise its limit with kvstore quota set; see docs/incidents.md, A tenant is blocked",
     },
     AlarmDefinition {
         name: "quota_reached",
@@ -541,7 +543,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
                 tenants_have(inputs.full_tenants)?
             ))
         },
-        remedy: "find the tenant with kvstore doctor or kvstore quota tenants; its writes resume after a delete, or after kvstore quota set raises its limit",
+        remedy: "find the tenant with kvstore doctor or kvstore quota tenants; its writes resume after a delete, or after kvstore quota set raises its limit; see docs/incidents.md, A tenant is blocked",
     },
     AlarmDefinition {
         name: "crl_mismatch",
@@ -558,6 +560,17 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         after: Duration::ZERO,
         condition: |inputs, _| list_names(&inputs.weak_secrets),
         remedy: "rotate to a random secret (docs/security.md) or key (docs/encryption.md), and start each note in a secret file with #",
+    },
+    AlarmDefinition {
+        name: "secret_mismatch",
+        description: "The node cannot connect to a peer, because their cluster secrets differ.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            let peers = list_names(&inputs.secret_mismatches)?;
+            Some(format!("its cluster secret differs from that of {peers}"))
+        },
+        remedy: "give all nodes the same cluster secret, and with TLS let no proxy between them terminate it; see docs/incidents.md, A node is unready",
     },
 ];
 

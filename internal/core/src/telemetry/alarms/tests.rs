@@ -186,6 +186,7 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
         ("quota_reached", "1 tenant has", healthy_except(|it| it.full_tenants = 1)),
         ("crl_mismatch", "missing", healthy_except(|it| it.mismatched_lists = some(&["missing"]))),
         ("weak_secret", "is text", healthy_except(|it| it.weak_secrets = some(&["is text"]))),
+        ("secret_mismatch", "of n3", healthy_except(|it| it.secret_mismatches = some(&["n3"]))),
     ]
 }
 

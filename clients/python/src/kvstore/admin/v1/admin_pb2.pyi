@@ -144,12 +144,7 @@ class Alarm(google.protobuf.message.Message):
     REMEDY_FIELD_NUMBER: builtins.int
     NODES_FIELD_NUMBER: builtins.int
     name: builtins.str
-    """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
-    damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
-    certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-    many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
-    backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed,
-    resharding_stalled, quota_filling, quota_reached, crl_mismatch or weak_secret. Later releases
+    """A stable identifier from the alarm reference, such as no_leader or disk_full. Later releases
     may add more.
     """
     severity: builtins.str
