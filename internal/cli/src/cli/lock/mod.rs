@@ -96,6 +96,11 @@ impl Lock {
     }
 
     pub(super) async fn run(self) -> Result<()> {
+        if !cfg!(target_os = "linux") {
+            let problem = "kvstore lock needs Linux to stop the command's processes when the lock is lost; use the locks of a client library instead";
+            return Err(Error::Failed(problem.to_owned()));
+        }
+
         let mut signals = Signals::install().map_err(cannot_supervise)?;
         let client = self.connection.client();
         let name = &self.name;

@@ -16,7 +16,9 @@ use std::ptr::{self, NonNull};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+#[cfg(target_os = "linux")]
+use rustix::mm::{Advice, madvise};
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
 /// Allocations are aligned to, and rounded up to, this size.
 const WORD_BYTES: usize = size_of::<u64>();
@@ -216,6 +218,7 @@ impl Mapping {
         // SAFETY: the mapping is one huge page larger than requested, so the next boundary lies
         // inside it.
         let start = unsafe { address.add(skip) };
+        #[cfg(target_os = "linux")]
         // SAFETY: the range lies inside the mapping, and the advice does not change its content. If
         // the kernel rejects the advice, it uses small pages.
         let _ = unsafe {
