@@ -39,6 +39,11 @@ def fresh():
         use(client)
 """
 
+#: Begins a case that forks while a thread is inside gRPC. gRPC keeps a pointer into that thread's stack. In the child,
+#: glibc gives the stack to one of gRPC's new threads, and gRPC then crashes in about one of four runs, before any code
+#: of the client runs. A stack that is too small for gRPC's threads is not reused.
+SMALL_STACKS = "threading.stack_size(512 * 1024)\n"
+
 
 @pytest.fixture(params=["", "1"], ids=["as gRPC is", "with gRPC's fork support"])
 def run(request: pytest.FixtureRequest, endpoints: str) -> object:
@@ -160,7 +165,8 @@ def test_waiting_watch_goes_on_after_a_fork(run) -> None:  # type: ignore[no-unt
 )
 def test_a_child_that_cannot_work_says_so(run, inside: str) -> None:  # type: ignore[no-untyped-def]
     printed, errors = run(
-        textwrap.dedent(inside)
+        SMALL_STACKS
+        + textwrap.dedent(inside)
         + textwrap.dedent("""
         async def wait():
             async with AsyncClient(endpoints) as client:
@@ -179,7 +185,7 @@ def test_a_child_that_cannot_work_says_so(run, inside: str) -> None:  # type: ig
 
 
 def test_a_fork_waits_for_slow_calls_only_so_long(run) -> None:  # type: ignore[no-untyped-def]
-    printed, errors = run("""
+    case = textwrap.dedent("""
         import socket
         from kvstore import _fork
         _fork.WAIT_SECONDS = 0.2
@@ -203,6 +209,8 @@ def test_a_fork_waits_for_slow_calls_only_so_long(run) -> None:  # type: ignore[
         sys.stdout.flush()
         os._exit(0)
     """)
+    printed, errors = run(SMALL_STACKS + case)
+
     # gRPC's fork support hangs in a child forked during a call, so the fork waits for the call to finish.
     assert printed in (["256 False"], ["0 True"]), errors
 
