@@ -125,6 +125,19 @@ proptest! {
     }
 
     #[test]
+    fn touches_keep_their_versions_in_any_order(
+        entries in prop::collection::vec(any::<(u64, u64, u64, bool)>(), 1..=8),
+        touched: prop::sample::Index,
+        ttl: u32,
+    ) {
+        let mut timeline = timeline(&entries);
+        let TimelineEntry { version, time, .. } = *touched.get(&timeline.entries);
+        timeline.touches.push(rows::Touch { version, time, ttl: TtlSeconds::new(ttl) });
+
+        prop_assert_eq!(Timeline::decode(&timeline.encode()), Some(timeline));
+    }
+
+    #[test]
     fn version_rows_round_trip(tag in 1..=7_u8, ttl: u32, lease: u64, value: Option<Vec<u8>>) {
         let row = VersionRow {
             operation: VersionOperation::from_tag(tag).expect("a known tag"),

@@ -57,7 +57,11 @@ impl Timeline {
 
     pub(super) fn put_touches(&self, row: &mut Vec<u8>) {
         for touch in &self.touches {
-            let position = self.entries.partition_point(|entry| entry.version < touch.version);
+            // The decoder does not require ascending versions, so a binary search could attach the
+            // touch to another version.
+            let position = self.entries.iter().rposition(|entry| entry.version == touch.version);
+            let Some(position) = position else { continue };
+
             row.push(u8::try_from(position).expect("a timeline is short"));
             put_varint(row, touch.time.as_millis());
             put_varint(row, touch.ttl.map_or(0, |ttl| ttl.get().into()));
