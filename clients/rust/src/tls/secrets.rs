@@ -37,9 +37,7 @@ pub fn secret_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
 
     let mut lines = Vec::new();
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-        let starts_comment = |at: &usize| {
-            line[*at] == b'#' && line[..*at].last().is_none_or(u8::is_ascii_whitespace)
-        };
+        let starts_comment = |at: &usize| line[*at] == b'#' && is_word_start(line, *at);
         let end = (0..line.len()).find(starts_comment).unwrap_or(line.len());
         let secret = str::from_utf8(&line[..end]).map_err(|_| "is not UTF-8")?.trim();
         if !secret.is_empty() {
@@ -51,6 +49,13 @@ pub fn secret_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
         return Err("has only comments; a secret must not start with #".to_owned());
     }
     Ok(lines)
+}
+
+/// True if `at` is the start of `line`, or follows any whitespace that `str::trim` removes. A comment
+/// after a no-break space would otherwise become the secret.
+fn is_word_start(line: &[u8], at: usize) -> bool {
+    let before = String::from_utf8_lossy(&line[at.saturating_sub(char::MAX_LEN_UTF8)..at]);
+    before.chars().next_back().is_none_or(char::is_whitespace)
 }
 
 /// Returns the token in a file, or `None` if the file is empty.
@@ -88,6 +93,15 @@ mod tests {
                 Err(why) => assert!(why.contains(example["error"].as_str().expect(&why)), "{why}"),
             }
         }
+    }
+
+    #[test]
+    fn comments_start_after_any_whitespace() {
+        for space in ('\0'..=char::MAX).filter(|it| it.is_whitespace() && *it != '\n') {
+            let file = format!("{space}#prod\nsecret{space}#prod\n");
+            assert_eq!(secret_lines(file.as_bytes()), Ok(vec![(2, "secret".into())]), "{space:?}");
+        }
+        assert_eq!(secret_lines("à#1".as_bytes()), Ok(vec![(1, "à#1".into())]));
     }
 
     #[test]

@@ -143,8 +143,9 @@ pub fn read_password(file: impl BufRead) -> Result<String, String> {
     let mut candidate = None;
     for line in file.take(PASSWORD_FILE_BYTES_MAX).split(b'\n') {
         let line = without_byte_order_marks(&line.map_err(|error| error.to_string())?)?;
-        let after_signs = line.trim_ascii_start().iter().find(|byte| **byte != b'#');
-        if after_signs.is_none_or(u8::is_ascii_whitespace) {
+        let text = String::from_utf8_lossy(&line);
+        let after_signs = text.trim_start().chars().find(|character| *character != '#');
+        if after_signs.is_none_or(char::is_whitespace) {
             continue;
         }
         if candidate.is_some() {
@@ -224,6 +225,7 @@ mod tests {
             ("# prod\n\n a #b \n", " a #b "),
             ("#pw\n# prod\n", "#pw"),
             ("# pw\n", ""),
+            ("\u{a0}#\u{a0}prod\npw", "pw"),
         ] {
             assert_eq!(read_password(file.as_bytes()).as_deref(), Ok(password), "{file:?}");
         }
