@@ -11,8 +11,15 @@ pub(super) const ELEMENTS_MAX: usize = 128;
 /// The cost of examining a document, in index entries.
 pub(super) const DOCUMENT_COST: usize = 4;
 
-/// The most combinations of values whose entries the store merges.
+/// The cost of starting to read one range of an index, in index entries.
+const SEEK_COST: usize = 16;
+
+/// The seeks that the planner's head start pays for. The bounds have a constant for those.
+const FREE_SEEKS: usize = 8;
+
+/// The most combinations of values whose entries the store merges, and the most that it looks up.
 const MERGED_RANGES_MAX: usize = 64;
+const RANGES_MAX: usize = 256;
 
 /// The part of a query's results that a client reads.
 pub(super) struct Demand<'a> {
@@ -72,6 +79,14 @@ impl<'a> Demand<'a> {
             (true, false) => entries.len() * self.pages,
         };
         Some(examined + DOCUMENT_COST * fetched)
+    }
+
+    /// Returns the cost of finding each combination of values in `index`, which `explain` omits. It
+    /// can exceed the cost of scanning a small key range.
+    pub(super) fn seek_cost(&self, index: &Index) -> usize {
+        let lookups = index.fields.iter().map_while(|field| self.lookup(field));
+        let seeks = lookups.map(ranges).product::<usize>().min(RANGES_MAX);
+        SEEK_COST * seeks.saturating_sub(FREE_SEEKS)
     }
 
     fn reaches(&self, row: Row<'_>) -> bool {

@@ -42,6 +42,13 @@ async fn index_that_rejects_more_entries_is_collected_first() {
     run(5_791_664_216_977_835_989, 1, 1_500, Generator::new).await;
 }
 
+/// With this seed, an index has no entry for 80 combinations of values, but a scan costs less than
+/// finding that out.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_range_is_scanned_instead_of_many_seeks() {
+    run(4_100_800_947_943_741_315, 1, 1_500, Generator::new).await;
+}
+
 async fn run(seed: u64, shards: usize, keys: usize, generator: fn(u64, usize) -> Generator) {
     let mut generator = generator(seed, keys);
     let mut store = Store::start(shards).await;
@@ -179,14 +186,15 @@ impl<'a> Case<'a> {
 
     /// Adds the ideal plan with `index`, and the store's plan for a query that names the index.
     async fn consider(&mut self, index: &Index) {
-        let ideal = self.demand.index_cost(index);
+        let seeks = self.demand.seek_cost(index);
+        let ideal = self.demand.index_cost(index).map(|cost| cost + seeks);
         self.plans.extend(ideal.map(|cost| (cost, format!("the ideal use of {index:?}"))));
 
         let named = Query { index: Some(index.name.clone()), ..self.query.clone() };
         match self.store.read(&named, &self.results).await {
             Ok(cursor) => {
                 assert!(cursor.indexes.iter().all(|it| *it == index.name), "{named:?}: {cursor:?}");
-                self.plans.push((cursor.cost(), format!("naming {index:?}")));
+                self.plans.push((cursor.cost() + seeks, format!("naming {index:?}")));
                 self.usable.push(index.name.clone());
             }
             Err(status) => assert!(ideal.is_none(), "{named:?} rejects {index:?}: {status}"),
