@@ -10,22 +10,42 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tonic_types::StatusExt as _;
 
-use super::generator::Generator;
+use super::generator::{Generator, TENANTS};
 use super::seeds;
 use super::store::Store;
 use crate::harness::PROGRAM;
-use crate::support::cli::run;
+use crate::support::cli::{Ended, run};
 use crate::support::greedy::{SharedNode, User};
 use crate::support::indexes::RestClient;
 use crate::support::node::TestNode;
 
-fn follow(endpoint: &str, command: &str) {
+fn run_in_shell(endpoint: &str, command: &str) -> Ended {
     let mut shell = Command::new("/bin/bash");
     shell.env_clear().env("KVSTORE_ENDPOINTS", endpoint);
     shell.env("PATH", Path::new(PROGRAM).parent().expect("a directory"));
 
-    let ended = run(shell.args(["-c", command]), b"");
+    run(shell.args(["-c", command]), b"")
+}
+
+fn follow(endpoint: &str, command: &str) {
+    let ended = run_in_shell(endpoint, command);
     assert_eq!(ended.code, 0, "{command}: {}", ended.err);
+}
+
+/// Follows a command that exceeds the limit of indexes per key, and drops an index that its error
+/// names. A range that spans several tenants can be at the limit in each of them.
+async fn follow_at_limit(store: &Store, command: &str) {
+    for drops in 0..=TENANTS.len() {
+        let ended = run_in_shell(&store.node.grpc_url(), command);
+        if ended.code == 0 {
+            return assert!(drops > 0, "{command} exceeds no limit");
+        }
+
+        let (_, names) = ended.err.split_once("drop one of the others (").expect(&ended.err);
+        let (first, _) = names.split_once(',').expect(names);
+        store.drop_index(first).await;
+    }
+    panic!("{command} fails after a drop for each tenant");
 }
 
 fn command(error: &Value) -> &str {
@@ -252,7 +272,8 @@ async fn advice_omits_fields_with_too_many_values_to_merge() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn advice_makes_random_queries_work() {
-    for seed in seeds(4) {
+    // With the last seed, the first index in the list does not cover the keys that are at the limit.
+    for seed in seeds(4).chain([13_344_891_249_942_960_766]) {
         let mut generator = Generator::new(seed, 200);
         let mut store = Store::start(1).await;
         store.put((0..200).map(|it| (generator.key(it), generator.document(it))).collect()).await;
@@ -265,10 +286,10 @@ async fn advice_makes_random_queries_work() {
             assert!(status.message().ends_with(&metadata["command"]), "{status}");
 
             if metadata.contains_key("limit") {
-                let first = &store.rest.indexes().await[0];
-                store.drop_index(first["name"].as_str().expect("a name")).await;
+                follow_at_limit(&store, &metadata["command"]).await;
+            } else {
+                follow(&store.node.grpc_url(), &metadata["command"]);
             }
-            follow(&store.node.grpc_url(), &metadata["command"]);
             store.run(&query).await.unwrap_or_else(|it| panic!("{query:?}: {status}, then {it}"));
         }
         store.node.stop().await;

@@ -16,7 +16,7 @@ const NAMES: [Name; 9] =
     ["status", "email", "customer", "created", "era", "shipped", "owner", "mixed", "tags"];
 
 /// The prefixes of the tenants, which have 70, 25 and 5 percent of the keys.
-const TENANTS: [&str; 3] = ["t/a/", "t/b/", "t/c/"];
+pub(super) const TENANTS: [&str; 3] = ["t/a/", "t/b/", "t/c/"];
 
 /// The members of the documents in [`COLLECTIONS`].
 const COLLECTION_NAMES: [Name; 6] = ["status", "amount", "placed", "paid", "mixed", "tags"];
