@@ -56,9 +56,18 @@ def create_cluster_secret() -> None:
     shell(manual.blocks("helm.md", "Install", "sh")[0].splitlines()[0])
 
 
+def delete_pods(*pods: int) -> None:
+    """Deletes pods, and waits until they are gone. kubectl 1.34 can wait forever for a replacement with the same name (kubernetes#135562)."""
+    deleted = {get(f"pod/kvstore-{pod}")["metadata"]["uid"] for pod in pods}
+    assert deleted <= pod_ids()
+
+    shell("kubectl delete pod --wait=false " + " ".join(f"kvstore-{pod}" for pod in pods))
+    wait_until("the deleted pods are gone", lambda: deleted.isdisjoint(pod_ids()))
+
+
 def lose_volumes(*pods: int) -> None:
     shell("kubectl delete pvc --wait=false " + " ".join(f"data-kvstore-{pod}" for pod in pods))
-    shell("kubectl delete pod " + " ".join(f"kvstore-{pod}" for pod in pods))
+    delete_pods(*pods)
 
 
 class Installation:

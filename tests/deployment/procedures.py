@@ -6,7 +6,7 @@ from typing import NamedTuple
 import image
 import manual
 from commands import ROOT, shell, wait_until
-from installation import Installation, get, kvstore, lose_volumes, wait_for_log, wait_for_pods, wait_for_protection
+from installation import Installation, delete_pods, get, kvstore, lose_volumes, wait_for_log, wait_for_pods, wait_for_protection
 
 
 class Release(NamedTuple):
@@ -26,7 +26,7 @@ def prepare_release(release: Release) -> None:
 
 
 def restart_pod(pod: int) -> None:
-    shell(f"kubectl delete pod kvstore-{pod}")
+    delete_pods(pod)
     wait_until(f"kvstore-{pod} is ready", lambda: "1/1" in shell(f"kubectl get pod kvstore-{pod}"))
 
 
