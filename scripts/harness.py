@@ -163,6 +163,7 @@ def serve_command(binary: str, node: Node, members: Sequence[Node], settings: Se
         f"--grpc-port={node.peer_port}",
         *([f"--members={addresses}"] if len(members) > 1 else []),
         "--data-dir=data",
+        "--set=logging.file.path=",
         *(f"--set={setting}" for setting in settings),
     ]
 

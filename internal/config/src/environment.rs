@@ -12,13 +12,18 @@ use super::{CLIENT_ENVIRONMENT, NodeSettings, TEST_ENVIRONMENT, traces};
 /// Maximum number of elements in a list given as `NAME_0`, `NAME_1`, ...
 const LIST_ITEMS_MAX: usize = 1_024;
 
+/// The only variable that counts when it is empty, with which an image or a service disables the
+/// default log file.
+const LOG_DIRECTORY: &str = "LOGGING_FILE_PATH";
+
 impl Layers {
     /// Reads the variables that correspond to keys. Empty variables count as unset, because
     /// `NAME: ${NAME}` in a Compose file produces an empty variable when `NAME` is unset.
     pub(super) fn environment(&mut self, variables: &[(String, String)]) {
         let mut variables: Vec<&(String, String)> = variables
             .iter()
-            .filter(|(name, value)| !unquoted(value).is_empty() && !is_service_link(name, value))
+            .filter(|(name, value)| !unquoted(value).is_empty() || name == LOG_DIRECTORY)
+            .filter(|(name, value)| !is_service_link(name, value))
             .collect();
         variables.sort();
         let mut known = vec![false; variables.len()];

@@ -33,6 +33,7 @@ mod json;
 mod keys;
 mod layers;
 mod locations;
+mod log_file;
 mod memory;
 mod names;
 mod placeholder;
@@ -89,9 +90,6 @@ pub const CLIENT_ENVIRONMENT: &[&str] = &[
 
 /// The prefix of environment variables that are reserved for tests.
 pub const TEST_ENVIRONMENT: &str = "KVSTORE_TEST_";
-
-/// The name of the log file in the `logging.file.path` directory.
-const LOG_FILE: &str = "kvstore.log";
 
 /// Shown in place of a secret.
 pub const MASK: &str = "******";
@@ -269,10 +267,7 @@ pub fn load_settings(sources: &Sources) -> Result<NodeSettings, ConfigError> {
         return Err(ConfigError { problems });
     }
 
-    let logging = &mut settings.base.logging;
-    if logging.file.is_none() {
-        logging.file = logging.directory.as_ref().map(|path| path.join(LOG_FILE));
-    }
+    log_file::resolve(&mut settings.base, &sources.working_dir, is_set);
 
     let settings = NodeSettings { listing: listing(values), notes, warnings, ..settings };
     if settings.etcd.enabled { settings.with_etcd_defaults() } else { Ok(settings) }

@@ -275,6 +275,12 @@ pub struct Logging {
     pub file: Option<PathBuf>,
     /// `file.path`: the directory in which the log file is created if `file.name` is empty.
     pub directory: Option<PathBuf>,
+    /// True if neither `file.name` nor `file.path` is set.
+    pub is_default_file: bool,
+    /// `file.max-size`: the size at which the file is rotated, or 0 for never.
+    pub max_size: u64,
+    /// `file.max-history`: the number of rotated files to keep.
+    pub max_history: usize,
     /// `kvstore.audit.file`: a separate file for the audit log; with `None`, audit events go to the
     /// main log.
     pub audit: Option<PathBuf>,

@@ -104,11 +104,19 @@ fn no_two_keys_share_a_name() {
     }
 }
 
+/// Returns the defaults, with the log file that loading derives from them.
+fn loaded_defaults() -> Config {
+    let mut config = Config::default();
+    config.logging.file = Some("logs/kvstore.log".into());
+    config.logging.is_default_file = true;
+    config
+}
+
 #[test]
 fn empty_configuration_uses_the_documented_defaults() {
     let loaded = World::new().load();
     let config = &loaded.config;
-    assert_eq!(config, &Config::default());
+    assert_eq!(config, &loaded_defaults());
     assert_eq!(config.server.address, IpAddr::V4(Ipv4Addr::LOCALHOST));
     assert_eq!((config.server.port, config.grpc.port), (8080, 9090));
     assert_eq!(config.storage.memtable_max_size, 104_857_600);
@@ -459,7 +467,7 @@ fn budgets_are_derived_from_memory_unless_set() {
     let owned = |value: &str, origin: &str| (value.to_owned(), origin.to_owned());
 
     let large = with(found(24_105, false), &[]);
-    assert_eq!(large.config, Config::default());
+    assert_eq!(large.config, loaded_defaults());
     assert!(large.warnings.is_empty(), "{:?}", large.warnings);
 
     let small = with(found(256, true), &[]);

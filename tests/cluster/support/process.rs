@@ -109,7 +109,7 @@ impl Process {
             .env("SERVER_PORT", self.http.port().to_string())
             .env("KVSTORE_GRPC_PORT", self.grpc.port().to_string())
             .env("KVSTORE_STORAGE_DATADIR", "data")
-            .env("LOGGING_FILE_NAME", "")
+            .env("LOGGING_FILE_PATH", "")
             .stdout(log.try_clone().expect("a file"))
             .stderr(log)
             .stdin(Stdio::null());

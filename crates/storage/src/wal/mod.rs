@@ -316,6 +316,14 @@ impl Wal {
         let dir = dir.into();
         let lock = files::lock(&*fs, &dir)?;
         let (shared, recovery) = recovery::recover(fs, dir, options, visit)?;
+        if let Some(TornTail { file, offset, reason }) = &recovery.torn {
+            tracing::warn!(
+                file = %file.display(),
+                offset,
+                "dropped a torn record at the end of the write-ahead log, which is normal after a power failure: {reason}"
+            );
+        }
+
         let shared = Arc::new(shared);
         let threads = match shared.options.background {
             Background::Threads => callbacks::spawn(&shared).map_err(|error| {

@@ -161,6 +161,7 @@ impl DevArgs {
             .args(self.set.iter().flat_map(|setting| ["--set", setting]))
             .current_dir(own)
             .env_clear()
+            .env("LOGGING_FILE_PATH", "")
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(log_file.try_clone()?)

@@ -30,8 +30,9 @@ use super::output::{Output, count};
 use super::{pending_split, shard_count};
 use crate::net::Endpoint;
 use crate::proto::admin::{
-    Alarm, GetClusterHealthRequest, GetClusterHealthResponse, ListNodesRequest, ListShardsRequest,
-    Node, NodeHealth, ObserveRequest, ObserveResponse, StatusRequest,
+    Alarm, GetClusterHealthRequest, GetClusterHealthResponse, GetClusterSettingsRequest,
+    ListNodesRequest, ListShardsRequest, Node, NodeHealth, ObserveRequest, ObserveResponse,
+    StatusRequest,
 };
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -88,13 +89,37 @@ struct Diagnosis {
     findings: Vec<Finding>,
     /// The number of nodes that responded.
     answered: usize,
+    /// Set if the cluster has too few nodes for its replication factor.
+    missing_copies: Option<MissingCopies>,
     health: GetClusterHealthResponse,
+}
+
+/// A cluster with fewer nodes than its replication factor. This is not a finding, because a single
+/// node is a valid deployment.
+struct MissingCopies {
+    copies: u32,
+    replication_factor: u32,
+}
+
+impl MissingCopies {
+    fn notice(&self) -> String {
+        let Self { copies, replication_factor } = self;
+        let kept = if *copies == 1 { "one copy".to_owned() } else { format!("{copies} copies") };
+        format!(
+            "note: the store keeps {kept} of the data, although the replication factor is {replication_factor}; each copy needs its own node"
+        )
+    }
+
+    fn to_json(&self) -> Value {
+        json!({"copies": self.copies, "replicationFactor": self.replication_factor})
+    }
 }
 
 impl Doctor {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let Self { look, config } = self;
-        let Diagnosis { mut findings, answered, health } = check_cluster(&look.connection).await?;
+        let Diagnosis { mut findings, answered, missing_copies, health } =
+            check_cluster(&look.connection).await?;
         findings.extend(issuers::check(&look.connection));
         findings.extend(check_machine(config));
         let largest = LargestFolders::explain(&look.connection, &findings).await;
@@ -104,6 +129,7 @@ impl Doctor {
                 "nodes": answered,
                 "lagChecked": health.lag_checked,
                 "findings": findings.iter().map(Finding::to_json).collect::<Vec<Value>>(),
+                "missingCopies": missing_copies.as_ref().map(MissingCopies::to_json),
                 "largestFolders": largest.to_json(),
                 "resharding": shard_count::resharding_to_json(&health),
                 "recommendation": shard_count::recommendation_to_json(&health),
@@ -116,6 +142,7 @@ impl Doctor {
             } else {
                 lines.push(INCIDENTS.to_owned());
             }
+            lines.extend(missing_copies.as_ref().map(MissingCopies::notice));
             lines.extend(largest.lines);
             if answered > 1 && !health.lag_checked {
                 lines.push(LAG_UNCHECKED.to_owned());
@@ -215,7 +242,16 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
         findings.extend(zones::check(&nodes, &shards));
         findings.extend(zones::check_leader_zone(&health.leader_zones, &nodes, &shards));
     }
-    Ok(Diagnosis { findings, answered, health })
+    let missing_copies = check_copies(connection, nodes.len()).await;
+    Ok(Diagnosis { findings, answered, missing_copies, health })
+}
+
+/// Compares the number of nodes with the replication factor, unless the settings cannot be read.
+async fn check_copies(connection: &Connection, nodes: usize) -> Option<MissingCopies> {
+    let response = connection.client().get_cluster_settings(GetClusterSettingsRequest {}).await;
+    let replication_factor = response.ok()?.settings?.replication_factor;
+    let copies = u32::try_from(nodes).ok()?;
+    (copies < replication_factor).then_some(MissingCopies { copies, replication_factor })
 }
 
 /// Returns a finding if a quorum cannot rely on some of the node's voters.

@@ -85,6 +85,7 @@ impl TestServerArgs {
             environment: vec![
                 variable("SERVER_PORT", "0"),
                 variable("KVSTORE_GRPC_PORT", "0"),
+                variable("LOGGING_FILE_PATH", ""),
                 variable("KVSTORE_STORAGE_DATADIR", &directory.join("data").to_string_lossy()),
                 variable("KVSTORE_BACKUP_DIR", &directory.join("backups").to_string_lossy()),
             ],

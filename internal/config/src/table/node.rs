@@ -7,6 +7,9 @@ use crate::memory::Memory;
 use crate::settings::LogFormat;
 use crate::value;
 
+/// The most rotated log files that a node keeps. A rotation renames each of them.
+const LOG_FILES_MAX: u64 = 10_000;
+
 pub(super) const KEYS: &[Key] = &[
     key(
         "server.address",
@@ -36,14 +39,28 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "logging.file.name",
         "",
-        "file to write the log to, in addition to standard output; empty disables it",
+        "file to write the log to, in addition to standard output; if set but empty, no file is written unless logging.file.path is set",
         Kind::Path(false, |s, v| s.base.logging.file = v),
     ),
     key(
         "logging.file.path",
-        "",
-        "directory in which to write the log as kvstore.log, unless logging.file.name is set",
+        "logs",
+        "directory in which to write the log as kvstore.log, unless logging.file.name is set; empty disables it",
         Kind::Path(false, |s, v| s.base.logging.directory = v),
+    ),
+    key(
+        "logging.file.max-size",
+        "10MB",
+        "size at which the log file is rotated; 0 leaves rotation to another program, such as logrotate",
+        Kind::Size(0, TB, |s, v| s.base.logging.max_size = v),
+    ),
+    key(
+        "logging.file.max-history",
+        "7",
+        "number of rotated log files to keep; 0 keeps all up to 10,000",
+        Kind::Count(0, LOG_FILES_MAX, |s, v| {
+            s.base.logging.max_history = narrow(if v == 0 { LOG_FILES_MAX } else { v });
+        }),
     ),
     key(
         "kvstore.memory",

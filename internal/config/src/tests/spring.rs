@@ -247,6 +247,19 @@ fn springs_durations_and_log_directory_are_read() {
 }
 
 #[test]
+fn log_file_has_a_default_that_either_key_disables() {
+    let file_of = |yaml: &str| World::with(yaml).load().config.logging.file;
+    assert_eq!(file_of(""), Some("logs/kvstore.log".into()));
+    assert_eq!(file_of("logging.file.name: ''"), None);
+    assert_eq!(file_of("logging.file.path: ''"), None);
+    assert_eq!(file_of("logging.file: { name: '', path: /l }"), Some("/l/kvstore.log".into()));
+
+    // The image and the systemd unit set this variable.
+    let world = World::with("logging.file.name: kv.log").env("LOGGING_FILE_PATH", "");
+    assert_eq!(world.load().config.logging.file, Some("kv.log".into()));
+}
+
+#[test]
 fn quotes_are_stripped_and_home_directories_expanded() {
     let home = || World::new().env("HOME", "/home/ada");
     let dir = |world: World| world.load().config.storage.data_dir.display().to_string();

@@ -4,7 +4,7 @@
 //! dropped and counted, because a blocked terminal or a slow disk must not stall the store. Lines
 //! that fail to be written are also counted.
 //!
-//! The file is only appended to. If an external tool rotates it, the logger reopens the path.
+//! The file is rotated by size. If an external tool rotates it, the logger reopens the path.
 //! Values are never logged, and keys only at debug level. Lines about a call include its trace id.
 
 mod output;
@@ -26,8 +26,8 @@ use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt as _};
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-pub use self::output::LogFile;
 use self::output::{Lines, Readers};
+pub use self::output::{LogFile, Rotation};
 use self::with_id::WithId;
 use super::metrics::Metrics;
 
@@ -75,6 +75,11 @@ pub struct LogOptions {
     pub json: bool,
     /// A file that receives the lines too; its directory is created.
     pub file: Option<PathBuf>,
+    /// True if the user did not choose `file`. Its directory is then private, and the node starts
+    /// even if the file cannot be opened, for example in a read-only working directory.
+    pub is_default_file: bool,
+    /// The limits of `file`, or `None` if another program rotates it.
+    pub rotation: Option<Rotation>,
     /// A separate file for [`AUDIT`] lines. With `None`, they go to the main log.
     pub audit: Option<PathBuf>,
 }
@@ -129,7 +134,7 @@ impl Drop for LogGuard {
     }
 }
 
-/// Installs the global logger. Fails if the file cannot be opened or a logger is already installed.
+/// Installs the global logger. Fails if a configured file cannot be opened or a logger is already installed.
 pub fn init(options: &LogOptions) -> io::Result<LogGuard> {
     let (dispatch, guard) = build(options, output::standard()?)?;
     dispatch.try_init().map_err(io::Error::other)?;
@@ -148,17 +153,34 @@ where
     let mut guard = LogGuard { dropped, workers: vec![worker], lost, file: None };
     // Open the main log before the audit log. If both are in a directory that does not exist yet,
     // opening the audit log first would create that directory with owner-only permissions.
-    let file = options.file.as_ref().map(|path| LogFile::open(path, Readers::Umask)).transpose()?;
+    let readers = if options.is_default_file { Readers::Owner } else { Readers::Umask };
+    let file = options.file.as_ref().map(|path| LogFile::open(path, readers, options.rotation));
+    let (file, default_file_error) = match file.transpose() {
+        Err(error) if options.is_default_file => (None, Some(error)),
+        file => (file?, None),
+    };
     let audit = match &options.audit {
-        Some(path) => Some(guard.keep(LogFile::open(path, Readers::Owner)?, path, "log-audit")),
+        Some(path) => {
+            Some(guard.keep(LogFile::open(path, Readers::Owner, None)?, path, "log-audit"))
+        }
         None => None,
     };
-    let Some(file) = file else {
-        return Ok((Dispatch::new(subscriber(options, output, audit)), guard));
+
+    let dispatch = if let Some(file) = file {
+        guard.file = Some(file.clone());
+        let file = guard.keep(file.clone(), file.path(), "log-file");
+        Dispatch::new(subscriber(options, output.and(file), audit))
+    } else {
+        Dispatch::new(subscriber(options, output, audit))
     };
-    guard.file = Some(file.clone());
-    let file = guard.keep(file.clone(), file.path(), "log-file");
-    Ok((Dispatch::new(subscriber(options, output.and(file), audit)), guard))
+    if let Some(error) = default_file_error {
+        tracing::dispatcher::with_default(&dispatch, || {
+            logging::info!(
+                "logging to standard output only; set logging.file.name to choose a file: {error}"
+            );
+        });
+    }
+    Ok((dispatch, guard))
 }
 
 fn queued<W: io::Write + Send + 'static>(writer: W, thread: &str) -> (NonBlocking, WorkerGuard) {
@@ -258,7 +280,15 @@ mod tests {
 
     fn options() -> LogOptions {
         let (level, levels) = (LevelFilter::INFO, Vec::new());
-        LogOptions { level, levels, json: false, file: None, audit: None }
+        LogOptions {
+            level,
+            levels,
+            json: false,
+            file: None,
+            is_default_file: false,
+            rotation: None,
+            audit: None,
+        }
     }
 
     #[test]

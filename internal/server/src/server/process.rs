@@ -171,14 +171,14 @@ async fn serve(
     let mut server = Server::start_node(settings, metrics).await?;
     let startup = startup::complete(&server);
 
-    let announce = |server: &Server, message: &str| {
+    let announce = |server: &Server, message: &str, shards: Option<u32>| {
         let config = &settings.base;
         logging::info!(
             node = config.node.id,
             version = env!("CARGO_PKG_VERSION"),
             engine = config.storage.engine.as_str(),
             data_dir = %config.storage.data_dir.display(),
-            shards = config.hash_ring.shards,
+            shards,
             http = %server.http_address,
             grpc = server.grpc_address.map(tracing::field::display),
             etcd = server.etcd.address().map(tracing::field::display),
@@ -189,42 +189,54 @@ async fn serve(
     let mut broken = pin!(server.broken());
     let cluster = &settings.base.cluster;
     if !(cluster.members.is_empty() && cluster.join.is_empty()) {
-        announce(&server, "waiting for the cluster");
+        announce(&server, "waiting for the cluster", None);
     }
     tokio::select! {
-            biased;
-            () = wait_for_shutdown(&mut stop) => {}
-            error = &mut broken => return give_up(server, error, watchdog).await,
-            joined = try_join(server.joined(), startup.map(Ok)) => {
-                if let Err(error) = joined {
-                    watchdog.arm(time_limit(&settings.base), error.exit_code());
-                    // Ignore a shutdown error, because nothing has been stored yet.
-                    let _ = server.stop().await;
-                    return Err(error);
-                }
+        biased;
+        () = wait_for_shutdown(&mut stop) => {}
+        error = &mut broken => return give_up(server, error, watchdog).await,
+        joined = try_join(server.joined(), startup.map(Ok)) => {
+            if let Err(error) = joined {
+                watchdog.arm(time_limit(&settings.base), error.exit_code());
+                // Ignore a shutdown error, because nothing has been stored yet.
+                let _ = server.stop().await;
+                return Err(error);
+            }
 
-                // Only the log line waits for readiness without a time limit.
-                let announce_readiness = async {
-                    startup::until_ready(&server).await;
-                    announce(&server, "ready");
-    (options.observe)(StartupEvent::Ready { http: server.http_address, grpc: server.grpc_address, etcd: server.etcd.address() });
-                    std::future::pending().await
-                };
-                let failure = tokio::select! {
-                    biased;
-                    failure = announce_readiness => failure,
-                    () = wait_for_shutdown(&mut stop) => None,
-                    error = &mut broken => Some(error),
-                };
-                if let Some(error) = failure {
-                    return give_up(server, error, watchdog).await;
-                }
+            // Only the log line waits for readiness without a time limit.
+            let announce_readiness = async {
+                startup::until_ready(&server).await;
+                warn_of_single_copy(&server, settings);
+                announce(&server, "ready", Some(server.storage.router.shard_count()));
+                (options.observe)(StartupEvent::Ready { http: server.http_address, grpc: server.grpc_address, etcd: server.etcd.address() });
+                std::future::pending().await
+            };
+            let failure = tokio::select! {
+                biased;
+                failure = announce_readiness => failure,
+                () = wait_for_shutdown(&mut stop) => None,
+                error = &mut broken => Some(error),
+            };
+            if let Some(error) = failure {
+                return give_up(server, error, watchdog).await;
             }
         }
+    }
 
     server.stop_with_drain_timeout(options.drain_timeout).await?;
     logging::info!("stopped");
     Ok(())
+}
+
+/// Warns if a standalone node's settings ask for replicas, as the Spring Boot store's file does.
+fn warn_of_single_copy(server: &Server, settings: &NodeSettings) {
+    let factor = settings.base.hash_ring.replication_factor;
+    let wants_replicas = factor > 1 && !settings.has_default_replication_factor();
+    if wants_replicas && server.storage.cluster.is_standalone() {
+        logging::warn!(
+            "this node keeps one copy of the data, although kvstore.hash-ring.replication-factor is {factor}, because it is the only node; for more copies, start other nodes with kvstore.cluster.join"
+        );
+    }
 }
 
 /// Waits for a shutdown signal.
@@ -273,6 +285,9 @@ fn log_options(logging: &Logging) -> LogOptions {
             .collect(),
         json: logging.format == LogFormat::Json,
         file: logging.file.clone(),
+        is_default_file: logging.is_default_file,
+        rotation: (logging.max_size > 0)
+            .then_some(logs::Rotation { bytes: logging.max_size, files: logging.max_history }),
         audit: logging.audit.clone(),
     }
 }

@@ -1,4 +1,4 @@
-//! Log destinations: standard output, and a file that may be rotated at any time.
+//! Log destinations: standard output, and a file that the node or another program rotates.
 //!
 //! A line that cannot be written is dropped and counted. One message is logged when a destination
 //! starts failing and one when it recovers ([`Episode`]), so that a failure of the log file shows
@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rolling_file::{BasicRollingFileAppender, RollingConditionBasic};
 
 use crate::telemetry::Episode;
 use crate::util::fs::private;
@@ -102,8 +103,18 @@ pub struct LogFile {
     open: Arc<Mutex<Open>>,
 }
 
+/// The limits of a log file that the node rotates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rotation {
+    /// The size at which the file is renamed to `NAME.1`. Its last line may exceed this size.
+    pub bytes: u64,
+    /// The number of rotated files to keep.
+    pub files: usize,
+}
+
 struct Open {
-    file: File,
+    file: BasicRollingFileAppender,
+    rotation: Option<Rotation>,
     /// The file's device and inode numbers.
     identity: (u64, u64),
     looked: Instant,
@@ -125,10 +136,14 @@ pub(super) enum Readers {
 
 impl LogFile {
     /// Opens `path` for appending. Creates the file and its directory if necessary.
-    pub(super) fn open(path: &Path, readers: Readers) -> io::Result<Self> {
-        let (file, identity) = append(path, readers)?;
+    pub(super) fn open(
+        path: &Path,
+        readers: Readers,
+        rotation: Option<Rotation>,
+    ) -> io::Result<Self> {
+        let (file, identity) = append(path, readers, rotation)?;
         let (looked, refused) = (Instant::now(), Episode::new(Duration::ZERO));
-        let open = Open { file, identity, looked, missing: false, refused, readers };
+        let open = Open { file, rotation, identity, looked, missing: false, refused, readers };
         Ok(Self { path: Arc::new(path.to_owned()), open: Arc::new(Mutex::new(open)) })
     }
 
@@ -164,7 +179,7 @@ impl Write for LogFile {
 
 impl Open {
     fn renew(&mut self, path: &Path) -> io::Result<()> {
-        let (file, identity) = append(path, self.readers)?;
+        let (file, identity) = append(path, self.readers, self.rotation)?;
         (self.file, self.identity, self.missing) = (file, identity, false);
         Ok(())
     }
@@ -190,7 +205,11 @@ impl Open {
     }
 }
 
-fn append(path: &Path, readers: Readers) -> io::Result<(File, (u64, u64))> {
+fn append(
+    path: &Path,
+    readers: Readers,
+    rotation: Option<Rotation>,
+) -> io::Result<(BasicRollingFileAppender, (u64, u64))> {
     let name = |error: io::Error| {
         io::Error::new(error.kind(), format!("log file {}: {error}", path.display()))
     };
@@ -200,9 +219,20 @@ fn append(path: &Path, readers: Readers) -> io::Result<(File, (u64, u64))> {
         Readers::Umask => (fs::create_dir_all(directory), OpenOptions::new()),
     };
     created.map_err(name)?;
+
+    // The appender cannot set a mode, so create the file first.
     let file = options.create(true).append(true).open(path).map_err(name)?;
     let found = file.metadata().map_err(name)?;
-    Ok((file, (found.dev(), found.ino())))
+
+    // A rotation renames the path, which would break a pipe, or a link such as /dev/stdout.
+    let is_regular = fs::symlink_metadata(path).map_err(name)?.is_file();
+    let Rotation { bytes, files } =
+        rotation.filter(|_| is_regular).unwrap_or(Rotation { bytes: u64::MAX, files: 0 });
+
+    // Without a buffer, each line reaches the file at once, and `Lines` sees each error.
+    let condition = RollingConditionBasic::new().max_size(bytes);
+    let appender = BasicRollingFileAppender::new_with_buffer_capacity(path, condition, files, 0);
+    Ok((appender.map_err(name)?, (found.dev(), found.ino())))
 }
 
 #[cfg(test)]
@@ -243,10 +273,38 @@ mod tests {
     }
 
     #[test]
+    fn rotation_keeps_the_newest_lines_and_counts_those_of_earlier_runs() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let rotation = Some(Rotation { bytes: 4, files: 2 });
+        for line in ["a\n", "b\n", "c\n", "d\n", "e\n", "f\n", "g\n"] {
+            let log = LogFile::open(&dir.path().join("kv.log"), Readers::Umask, rotation);
+            log.expect("it opens").write_all(line.as_bytes()).expect("it can be written");
+        }
+
+        let read = |name| fs::read_to_string(dir.path().join(name)).unwrap_or_default();
+        let texts = ["kv.log", "kv.log.1", "kv.log.2", "kv.log.3"].map(read);
+        assert_eq!(texts, ["g\n", "e\nf\n", "c\nd\n", ""]);
+    }
+
+    #[test]
+    fn symbolic_link_is_not_rotated() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        std::os::unix::fs::symlink(&target, &link).expect("a link");
+
+        let rotation = Some(Rotation { bytes: 1, files: 1 });
+        let mut log = LogFile::open(&link, Readers::Umask, rotation).expect("it opens");
+        for line in ["a\n", "b\n"] {
+            log.write_all(line.as_bytes()).expect("it can be written");
+        }
+        assert_eq!(fs::read_to_string(&target).expect("it exists"), "a\nb\n");
+    }
+
+    #[test]
     fn log_file_is_reopened_after_rotation() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (path, old) = (dir.path().join("kv.log"), dir.path().join("kv.log.1"));
-        let mut log = LogFile::open(&path, Readers::Umask).expect("it can be created");
+        let mut log = LogFile::open(&path, Readers::Umask, None).expect("it can be created");
         let mut line = |text: &str| log.write_all(text.as_bytes()).expect("it can be written");
         line("a");
         fs::rename(&path, &old).expect("it is there");

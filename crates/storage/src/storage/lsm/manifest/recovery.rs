@@ -43,6 +43,11 @@ impl Manifest {
             // Zero the tail instead of truncating, because the file size is used to detect lost
             // data.
             file.write_at(&vec![0; torn], end).map_err(io(Operation::Write))?;
+            tracing::warn!(
+                file = %path.display(),
+                offset = end,
+                "dropped a torn record at the end of the manifest, which is normal after a power failure"
+            );
         }
         write_again(&*file, snapshot_end, end).map_err(|(failed, error)| io(failed)(error))?;
         directory.sync()?;
