@@ -1,6 +1,6 @@
-//! Programs and data of earlier releases.
+//! Data and messages of earlier releases.
 
-mod library;
+mod raft_bytes;
 pub(crate) mod released_data;
 mod released_features;
 mod released_rest;

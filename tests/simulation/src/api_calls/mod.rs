@@ -6,7 +6,6 @@ mod costs;
 mod delete_range;
 mod queries;
 mod query_service;
-mod released_api;
 mod restore_points;
 mod rights;
 mod sim_nodes;

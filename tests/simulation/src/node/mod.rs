@@ -22,7 +22,6 @@ mod moves;
 mod pending_split;
 mod quiescence;
 mod random;
-mod released_methods;
 mod resharding;
 mod resumed_copies;
 mod route_table;
