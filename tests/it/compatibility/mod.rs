@@ -4,3 +4,4 @@ mod raft_bytes;
 pub(crate) mod released_data;
 mod released_features;
 mod released_rest;
+mod released_variants;

@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kvstore::proto::admin::ListShardsRequest;
 use kvstore::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore::proto::admin::{ListShardsRequest, Shard};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::{Consistency, Item, RangeRequest, item};
 use serde::Deserialize;
@@ -24,7 +24,8 @@ use crate::support::node::WAIT_TIMEOUT;
 use crate::support::process::serve;
 
 /// The releases whose data directories are kept as fixtures, identified by commit hash.
-pub(crate) const RELEASES: [&str; 5] = ["b71431e", "1ecc62f", "882a3aa1", "103adcfc", "8a983eeb"];
+pub(crate) const RELEASES: [&str; 7] =
+    ["b71431e", "1ecc62f", "882a3aa1", "94dbeff8", "103adcfc", "8a983eeb", "f680c77a"];
 
 /// The shard count of the fixtures, which cannot change after a directory is created.
 const SHARDS: &str = "kvstore.hash-ring.shards=2";
@@ -56,7 +57,12 @@ pub(crate) fn unpacked(archive: &str) -> TempDir {
 
 /// Returns a release's documents, with the versions that the standalone node assigned.
 pub(crate) fn stored(release: &str) -> BTreeMap<String, Document> {
-    let lines = std::fs::read_to_string(fixture(&format!("{release}.ndjson"))).expect("a text");
+    scanned(&fixture(&format!("{release}.ndjson")))
+}
+
+/// Returns the documents in the output of a release's `kvstore scan`.
+pub(super) fn scanned(path: &Path) -> BTreeMap<String, Document> {
+    let lines = std::fs::read_to_string(path).expect("a text");
     let documents = lines.lines().map(|line| {
         let line: Line = serde_json::from_str(line).expect("a line of a scan");
         let content = match (line.value, line.raw) {
@@ -79,13 +85,13 @@ fn document(found: Item) -> (String, Document) {
 }
 
 /// A node of this release. Dropping it kills it.
-struct Node {
+pub(super) struct Node {
     child: ChildGuard,
     grpc: u16,
 }
 
 impl Node {
-    fn start(data: &Path, grpc: u16, settings: &[String]) -> Self {
+    pub(super) fn start(data: &Path, grpc: u16, settings: &[String]) -> Self {
         let own = [
             format!("kvstore.storage.data-dir={}", data.display()),
             format!("kvstore.grpc.port={grpc}"),
@@ -97,7 +103,7 @@ impl Node {
     }
 
     /// Returns all documents, retrying until the node responds.
-    async fn documents(&mut self) -> BTreeMap<String, Document> {
+    pub(super) async fn documents(&mut self) -> BTreeMap<String, Document> {
         let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
         loop {
             match self.range(Consistency::Linearizable).await {
@@ -109,15 +115,13 @@ impl Node {
         }
     }
 
-    /// Waits until the node is a voter in every shard and no replica is moving.
-    async fn holds_every_shard(&self) {
+    /// Waits until there are `count` shards with `voters` voters each, and no replica is moving.
+    pub(super) async fn wait_for_shards(&self, count: usize, voters: usize) {
         let deadline = Instant::now() + 4 * WAIT_TIMEOUT;
         loop {
-            if let Ok(mut admin) = AdminServiceClient::connect(self.url()).await
-                && let Ok(shards) = admin.list_shards(ListShardsRequest {}).await
-                && let shards = shards.into_inner().shards
-                && !shards.is_empty()
-                && shards.iter().all(|it| it.voters.len() == 2 && it.change.is_none())
+            let shards = self.shards().await;
+            if shards.len() == count
+                && shards.iter().all(|it| it.voters.len() == voters && it.change.is_none())
             {
                 return;
             }
@@ -126,7 +130,16 @@ impl Node {
         }
     }
 
-    fn url(&self) -> String {
+    /// Returns the shards, or none if the node does not respond.
+    async fn shards(&self) -> Vec<Shard> {
+        let Ok(mut admin) = AdminServiceClient::connect(self.url()).await else {
+            return Vec::new();
+        };
+        let listed = admin.list_shards(ListShardsRequest {}).await;
+        listed.map(|it| it.into_inner().shards).unwrap_or_default()
+    }
+
+    pub(super) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.grpc)
     }
 
@@ -144,6 +157,23 @@ impl Node {
         assert_eq!(page.next_page_token, "");
         Ok(page.items.into_iter().map(document).collect())
     }
+}
+
+/// Starts the cluster whose data directories are `n1` to `n3` in `directory`, at new addresses.
+pub(super) fn start_members(directory: &Path) -> [Node; 3] {
+    let members = ["n1", "n2", "n3"].map(|name| (name, free_port()));
+    let addresses = members.map(|(name, port)| format!("{name}=127.0.0.1:{port}")).join(",");
+
+    members.map(|(name, port)| {
+        let settings =
+            [format!("kvstore.cluster.members={addresses}"), format!("kvstore.node.id={name}")];
+        Node::start(&directory.join(name), port, &settings)
+    })
+}
+
+/// Returns the documents without their versions, which differ between clusters.
+pub(super) fn contents(documents: BTreeMap<String, Document>) -> Vec<(String, Vec<u8>, bool)> {
+    documents.into_iter().map(|(key, (content, _, expires))| (key, content, expires)).collect()
 }
 
 #[tokio::test]
@@ -170,6 +200,7 @@ async fn node_of_an_earlier_release_hands_its_data_to_another() {
         let id = "kvstore.node.id=alone".to_owned();
         let mut old = Node::start(&directory.path().join("alone"), first, &[id]);
         old.documents().await;
+        let shards = old.shards().await.len();
         let data = directory.path().join("second");
         std::fs::create_dir(&data).expect("writable");
         let settings = [
@@ -177,7 +208,7 @@ async fn node_of_an_earlier_release_hands_its_data_to_another() {
             format!("kvstore.cluster.join=127.0.0.1:{first}"),
         ];
         let new = Node::start(&data, second, &settings);
-        new.holds_every_shard().await;
+        new.wait_for_shards(shards, 2).await;
         drop(old);
         let copied = new.range(Consistency::Stale).await.expect("it answers from its own copy");
         assert_eq!(copied, stored(release), "{release}");
@@ -207,28 +238,7 @@ async fn backup_of_an_earlier_release_restores_intact() {
 async fn cluster_of_an_earlier_release_opens_intact_at_new_addresses() {
     for release in RELEASES {
         let directory = unpacked(&format!("{release}-cluster.tar.gz"));
-        let names = ["n1", "n2", "n3"];
-        let ports = names.map(|_| free_port());
-        let members =
-            names.iter().zip(ports).map(|(name, port)| format!("{name}=127.0.0.1:{port}"));
-        let members = members.collect::<Vec<_>>().join(",");
-        let mut nodes: Vec<_> = names
-            .iter()
-            .zip(ports)
-            .map(|(name, port)| {
-                let settings = [
-                    format!("kvstore.cluster.members={members}"),
-                    format!("kvstore.node.id={name}"),
-                ];
-                Node::start(&directory.path().join(name), port, &settings)
-            })
-            .collect();
-        let contents = |documents: BTreeMap<String, Document>| -> Vec<_> {
-            documents
-                .into_iter()
-                .map(|(key, (content, _, expires))| (key, content, expires))
-                .collect()
-        };
+        let mut nodes = start_members(directory.path());
         for node in &mut nodes {
             assert_eq!(contents(node.documents().await), contents(stored(release)), "{release}");
         }

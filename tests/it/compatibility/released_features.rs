@@ -1,4 +1,4 @@
-//! Tests that the history, quotas and pattern index of release 0.6.0 are intact in its encrypted
+//! Tests that the history, quotas and pattern index of earlier releases are intact in an encrypted
 //! data directory and in every kind of backup.
 //!
 //! `fill_features` in `tests/fixtures/make` lists the writes.
@@ -13,7 +13,8 @@ use crate::harness::WAIT_TIMEOUT;
 use crate::support::cli::{Ended, program, run};
 use crate::support::process::Program;
 
-const ARCHIVE: &str = "8a983eeb-features.tar.gz";
+/// The fixtures of releases 0.6.0 and 0.7.0.
+const ARCHIVES: [&str; 2] = ["8a983eeb-features.tar.gz", "f680c77a-features.tar.gz"];
 
 /// The settings of the fixture's node. Paths are relative to the unpacked archive.
 const SETTINGS: [&str; 4] = [
@@ -97,19 +98,20 @@ fn assert_intact(node: &Program) {
 /// Covers `identity.json` 6 and encrypted file 1. The node was killed with unflushed rows.
 #[test]
 fn encrypted_node_opens_intact_and_enforces_its_quota() {
-    let directory = unpacked(ARCHIVE);
-    for _ in 0..2 {
-        let node = Program::start(directory.path(), &SETTINGS);
-        assert_intact(&node);
+    for directory in ARCHIVES.map(unpacked) {
+        for _ in 0..2 {
+            let node = Program::start(directory.path(), &SETTINGS);
+            assert_intact(&node);
 
-        let error = kvstore(&node, "put tenants/a/3 1").failed(1);
-        assert!(error.contains("limit of 2 keys"), "{error}");
+            let error = kvstore(&node, "put tenants/a/3 1").failed(1);
+            assert!(error.contains("limit of 2 keys"), "{error}");
+        }
     }
 }
 
 #[test]
 fn only_the_times_after_the_upgrade_are_consistent() {
-    let directory = unpacked(ARCHIVE);
+    let directory = unpacked(ARCHIVES[0]);
     let node = Program::start(directory.path(), &SETTINGS);
     assert_history(&node);
     let earliest = kvstore(&node, "history list").done();
@@ -137,34 +139,37 @@ fn only_the_times_after_the_upgrade_are_consistent() {
 
 #[test]
 fn encrypted_node_copy_restores_intact() {
-    let directory = unpacked(ARCHIVE);
-    std::fs::remove_dir_all(directory.path().join("alone")).expect("removed");
+    for directory in ARCHIVES.map(unpacked) {
+        std::fs::remove_dir_all(directory.path().join("alone")).expect("removed");
 
-    let restore = format!("backup restore backups/copy --set {}", SETTINGS.join(" --set "));
-    succeed_in(directory.path(), &restore);
-    assert_intact(&Program::start(directory.path(), &SETTINGS));
+        let restore = format!("backup restore backups/copy --set {}", SETTINGS.join(" --set "));
+        succeed_in(directory.path(), &restore);
+        assert_intact(&Program::start(directory.path(), &SETTINGS));
+    }
 }
 
-/// Covers cluster backup 7.
+/// Covers cluster backups 7 and 8.
 #[test]
 fn cluster_backup_restores_intact() {
-    let directory = unpacked(ARCHIVE);
-    succeed_in(directory.path(), "backup verify full --deep");
+    for directory in ARCHIVES.map(unpacked) {
+        succeed_in(directory.path(), "backup verify full --deep");
 
-    let node = Program::start(directory.path(), &[]);
-    succeed_in(directory.path(), &format!("backup restore full --endpoint {}", node.grpc));
-    assert_intact(&node);
+        let node = Program::start(directory.path(), &[]);
+        succeed_in(directory.path(), &format!("backup restore full --endpoint {}", node.grpc));
+        assert_intact(&node);
+    }
 }
 
 /// The base backup predates a resharding and the policies, so the restore reads points of formats
-/// 1, 2 and 3.
+/// 1 to 4.
 #[test]
 fn latest_restore_point_restores_intact() {
-    let directory = unpacked(ARCHIVE);
-    succeed_in(directory.path(), "backup verify points --deep");
+    for directory in ARCHIVES.map(unpacked) {
+        succeed_in(directory.path(), "backup verify points --deep");
 
-    let node = Program::start(directory.path(), &[]);
-    let restore = format!("backup restore points --at latest --endpoint {}", node.grpc);
-    succeed_in(directory.path(), &restore);
-    assert_intact(&node);
+        let node = Program::start(directory.path(), &[]);
+        let restore = format!("backup restore points --at latest --endpoint {}", node.grpc);
+        succeed_in(directory.path(), &restore);
+        assert_intact(&node);
+    }
 }
