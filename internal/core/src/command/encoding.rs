@@ -156,6 +156,12 @@ impl EntryRules {
         matches!(self, Self::Version5 | Self::Version7 | Self::Etcd5)
     }
 
+    /// True if these are rules of cluster version 7 or later. The rules of etcd mode sort last, but
+    /// have no quota balances.
+    pub fn is_version_7(self) -> bool {
+        self >= Self::Version7 && !self.is_etcd()
+    }
+
     /// True if these are rules of etcd mode.
     pub const fn is_etcd(self) -> bool {
         matches!(self, Self::Etcd | Self::Etcd5)

@@ -10,7 +10,7 @@ use super::PendingTenant;
 use super::cost::VERSION_BYTES;
 use super::rows::LedgerRow;
 use crate::cluster::Quota;
-use crate::command::{EntryRules, Outcome, QuotaBalance, QuotaLimit, QuotaViolation};
+use crate::command::{Outcome, QuotaBalance, QuotaLimit, QuotaViolation};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::txn::ValidatedOperation;
@@ -68,7 +68,7 @@ impl CommandBatch<'_> {
             ValidatedOperation::Store { key, value, .. } => {
                 self.admit(key, Some(value), Some(balances))
             }
-            ValidatedOperation::Delete(key) if self.rules == EntryRules::Version7 => {
+            ValidatedOperation::Delete(key) if self.rules.is_version_7() => {
                 self.admit(key, None, Some(balances))
             }
             _ => Ok(Ok(())),
@@ -83,7 +83,7 @@ impl CommandBatch<'_> {
         balances: Option<&mut Vec<QuotaBalance>>,
     ) -> Result<Result<(), QuotaViolation>> {
         let Some(quotas) = self.head.quotas.as_ref().map(Arc::clone) else { return Ok(Ok(())) };
-        let mut balances = balances.filter(|_| self.rules == EntryRules::Version7);
+        let mut balances = balances.filter(|_| self.rules.is_version_7());
 
         for (prefix, quota) in quotas.catalog.tenants(key.as_bytes()) {
             for violation in self.reached_limits(prefix, quota)?.into_iter().flatten() {

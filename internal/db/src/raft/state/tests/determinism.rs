@@ -305,7 +305,7 @@ fn assert_known_kinds(engine: &dyn Reader) {
 pub(super) fn set_rules(state: &ReplicaState, rules: EntryRules) {
     state.set_version_4_rules(rules >= EntryRules::Version4);
     state.set_version_5_rules(rules.is_version_5());
-    state.set_version_7_rules(rules == EntryRules::Version7);
+    state.set_version_7_rules(rules.is_version_7());
     if rules.is_etcd() {
         state.require_etcd_mode();
     }
