@@ -15,10 +15,10 @@ use crate::support::version_gates;
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
 /// The newest cluster version of the current binary.
-const NEWEST: u64 = 7;
+const NEWEST: u64 = 8;
 
 /// The newest cluster version of the previous release, as a value of [`VERSION_MAX`].
-pub(crate) const PREVIOUS: &str = "6";
+pub(crate) const PREVIOUS: &str = "7";
 
 /// Defines two long tests that call the function `$test` with the binary of the older nodes:
 ///

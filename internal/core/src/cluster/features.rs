@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 const OLDEST: u32 = 1;
 
 /// The newest cluster version that this binary supports.
-pub(super) const NEWEST: u32 = 7;
+pub(super) const NEWEST: u32 = 8;
 
 /// A feature that older releases do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,6 +136,8 @@ pub enum Capability {
     ExistenceConditions,
     /// An order of the zones in which groups have their leaders.
     LeaderZones,
+    /// A full tenant may shrink a value, although the key history grows by a version.
+    ShrinkingWrites,
 }
 
 impl Capability {
@@ -198,6 +200,7 @@ impl Capability {
             | Self::Pipelining
             | Self::ExistenceConditions
             | Self::LeaderZones => 7,
+            Self::ShrinkingWrites => 8,
         }
     }
 
@@ -260,6 +263,7 @@ impl Capability {
             Self::Pipelining => "pipelined calls",
             Self::ExistenceConditions => "puts with if_exists",
             Self::LeaderZones => "leader zones",
+            Self::ShrinkingWrites => "writes that shrink a value of a full tenant",
         }
     }
 }
