@@ -151,6 +151,18 @@ impl EntryRules {
         }
     }
 
+    /// Returns the newest rules that every node of a cluster with this version can apply.
+    pub const fn for_version(version: u32, is_etcd: bool) -> Self {
+        match (version, is_etcd) {
+            (5.., true) => Self::Etcd5,
+            (_, true) => Self::Etcd,
+            (7.., false) => Self::Version7,
+            (5..=6, false) => Self::Version5,
+            (4, false) => Self::Version4,
+            (..4, false) => Self::Version3,
+        }
+    }
+
     /// True if these are rules of cluster version 5 or later, in either mode.
     pub const fn is_version_5(self) -> bool {
         matches!(self, Self::Version5 | Self::Version7 | Self::Etcd5)

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::access::Document;
-use crate::cluster::{Capability, ClusterState, Replicas, ShardGroups, VersionGate as _};
+use crate::cluster::{ClusterState, Replicas, ShardGroups};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -149,9 +149,7 @@ impl Node {
             state.share_memory(&self.settings.budget.entries);
             let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
             blocking(|| self.restore_clock(&state, log_term));
-            state.set_version_4_rules(self.has_version_4_rules());
-            state.set_version_5_rules(self.has_version_5_rules());
-            state.set_version_7_rules(self.has_capability(Capability::QuotaBalances));
+            state.set_rules_version(self.rules_version());
             if self.has_entered_etcd_mode() {
                 state.require_etcd_mode();
             }
@@ -214,10 +212,9 @@ impl Node {
             return Ok(());
         }
 
+        let rules_version = self.rules_version();
         for replica in self.replicas() {
-            replica.state().set_version_4_rules(self.has_version_4_rules());
-            replica.state().set_version_5_rules(self.has_version_5_rules());
-            replica.state().set_version_7_rules(state.has_capability(Capability::QuotaBalances));
+            replica.state().set_rules_version(rules_version);
         }
 
         // Erase even if a creation fails, because it may need the space.

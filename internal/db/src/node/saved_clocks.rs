@@ -82,11 +82,14 @@ struct ClockFile {
     /// True if the cluster version allows [`Capability::ClockSync`]. Saved here because shards may
     /// elect their leaders before the node has loaded the cluster state.
     peers_can_sync: bool,
-    /// Likewise for the entry rules of cluster version 4, under which a participant discards the
-    /// write intents that expired during the downtime.
+    /// The cluster version, which selects the entry rules. Saved for the same reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_version: Option<u32>,
+    /// True from cluster version 4. Releases up to 0.7.0 have this flag and the next in place of
+    /// `cluster_version`, and read them after a rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_version_4_rules: bool,
-    /// Likewise for the entry rules of cluster version 5.
+    /// True from cluster version 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_version_5_rules: bool,
     /// The wall clock's time when `shards` were read.
@@ -201,6 +204,16 @@ impl ClockFile {
         u64::try_from(i128::from(saved.guess) + downtime).ok().map(Timestamp::from_millis)
     }
 
+    /// Returns the highest cluster version that this file proves.
+    fn rules_version(&self) -> u32 {
+        let flagged = match (self.has_version_5_rules, self.has_version_4_rules) {
+            (true, _) => 5,
+            (false, true) => 4,
+            (false, false) => 0,
+        };
+        self.cluster_version.unwrap_or(flagged)
+    }
+
     /// True if this file need not replace the `saved` file. Offsets may differ by `tolerance`.
     fn is_close_to(&self, saved: &Self, tolerance: Duration) -> bool {
         let is_close = |(new, old): (&SavedClock, &SavedClock)| {
@@ -211,8 +224,7 @@ impl ClockFile {
             change <= tolerance.as_millis() && !is_synced_again
         };
         self.peers_can_sync == saved.peers_can_sync
-            && self.has_version_4_rules == saved.has_version_4_rules
-            && self.has_version_5_rules == saved.has_version_5_rules
+            && self.rules_version() == saved.rules_version()
             && self.setback().is_lower_bound == saved.setback().is_lower_bound
             && self.setback().duration().abs_diff(saved.setback().duration()) <= tolerance
             && self.shards.keys().eq(saved.shards.keys())
@@ -247,17 +259,11 @@ impl Node {
             .set_peers_can_sync(file.peers_can_sync || self.has_capability(Capability::ClockSync));
     }
 
-    /// True if new entries may use the rules of cluster version 4, even before a restarted node has
-    /// loaded the cluster state.
-    pub(super) fn has_version_4_rules(&self) -> bool {
-        self.has_capability(Capability::MeteredConditions)
-            || self.saved_clocks.lock().file.has_version_4_rules
-    }
-
-    /// As [`Self::has_version_4_rules`], for cluster version 5.
-    pub(super) fn has_version_5_rules(&self) -> bool {
-        self.has_capability(Capability::LargeRevisions)
-            || self.saved_clocks.lock().file.has_version_5_rules
+    /// Returns the cluster version whose rules new entries may use, even before a restarted node
+    /// has loaded the cluster state.
+    pub(super) fn rules_version(&self) -> u32 {
+        let active = self.active_version().unwrap_or(0);
+        active.max(self.saved_clocks.lock().file.rules_version())
     }
 
     /// Keeps the file current until the node stops.
@@ -309,12 +315,14 @@ pub impl Node {
 
         let at = machine.steady();
         let wall = machine.now();
+        let rules_version = self.rules_version();
         let current = ClockFile {
             version: VERSION,
             cluster: self.settings.cluster,
             peers_can_sync,
-            has_version_4_rules: self.has_version_4_rules(),
-            has_version_5_rules: self.has_version_5_rules(),
+            cluster_version: Some(rules_version),
+            has_version_4_rules: rules_version >= 4,
+            has_version_5_rules: rules_version >= 5,
             wall: wall.as_millis(),
             setback: Some(self.saved_clocks.lock().tracker.measure(at, wall)),
             shards,

@@ -124,19 +124,9 @@ impl StagedBatch {
 }
 
 impl ReplicaState {
-    /// Sets whether every node can apply entries with [`EntryRules::Version4`].
-    pub(crate) fn set_version_4_rules(&self, is_supported: bool) {
-        self.has_version_4_rules.store(is_supported, Ordering::Relaxed);
-    }
-
-    /// Sets whether every node can apply [`EntryRules::Version5`] and [`EntryRules::Etcd5`].
-    pub(crate) fn set_version_5_rules(&self, is_supported: bool) {
-        self.has_version_5_rules.store(is_supported, Ordering::Relaxed);
-    }
-
-    /// Sets whether every node can apply [`EntryRules::Version7`].
-    pub(crate) fn set_version_7_rules(&self, is_supported: bool) {
-        self.has_version_7_rules.store(is_supported, Ordering::Relaxed);
+    /// Makes this replica propose entries with the rules of the cluster version `version`.
+    pub(crate) fn set_rules_version(&self, version: u32) {
+        self.rules_version.store(version, Ordering::Relaxed);
     }
 
     /// Makes this replica propose entries with [`EntryRules::Etcd`]. Call this before it proposes any.
@@ -447,19 +437,7 @@ pub impl ReplicaState {
     /// Returns the rules for the entries that this replica proposes.
     fn rules(&self) -> EntryRules {
         let is_etcd = self.requires_etcd_mode.load(Ordering::Relaxed);
-        if is_etcd && self.has_version_5_rules.load(Ordering::Relaxed) {
-            EntryRules::Etcd5
-        } else if is_etcd {
-            EntryRules::Etcd
-        } else if self.has_version_7_rules.load(Ordering::Relaxed) {
-            EntryRules::Version7
-        } else if self.has_version_5_rules.load(Ordering::Relaxed) {
-            EntryRules::Version5
-        } else if self.has_version_4_rules.load(Ordering::Relaxed) {
-            EntryRules::Version4
-        } else {
-            EntryRules::Version3
-        }
+        EntryRules::for_version(self.rules_version.load(Ordering::Relaxed), is_etcd)
     }
 }
 

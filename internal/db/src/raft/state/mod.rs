@@ -60,7 +60,7 @@ pub(crate) mod views;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -142,11 +142,8 @@ pub struct ReplicaState {
     /// True if a split has closed the shard to writes and linearizable reads.
     closed: AtomicBool,
     locked: LockFlag,
-    /// True if new entries may use the rules of cluster version 4.
-    has_version_4_rules: AtomicBool,
-    /// True if new entries may use the rules of cluster version 5.
-    has_version_5_rules: AtomicBool,
-    has_version_7_rules: AtomicBool,
+    /// A cluster version that every node supports, which selects the rules of new entries.
+    rules_version: AtomicU32,
     /// True if the shard belongs to a cluster in etcd mode.
     requires_etcd_mode: AtomicBool,
     /// True if the last snapshot failed for lack of disk space.
@@ -211,9 +208,7 @@ impl ReplicaState {
             writes: AtomicU64::new(0),
             closed: AtomicBool::new(!head.is_open()),
             locked: LockFlag::new(head.unfinished.held > 0),
-            has_version_4_rules: AtomicBool::new(false),
-            has_version_5_rules: AtomicBool::new(false),
-            has_version_7_rules: AtomicBool::new(false),
+            rules_version: AtomicU32::new(0),
             requires_etcd_mode: AtomicBool::new(false),
             snapshot_lacks_space: AtomicBool::new(false),
             #[cfg(any(test, feature = "simulation"))]

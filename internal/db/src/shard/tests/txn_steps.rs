@@ -217,7 +217,7 @@ fn locked_key_expires_when_it_is_free_again() {
 fn expired_intent_is_never_readable_from_version_4_but_reaches_watchers() {
     for is_version_4 in [false, true] {
         let bench = Bench::new();
-        bench.read_handle().0.state().set_version_4_rules(is_version_4);
+        bench.read_handle().0.state().set_rules_version(if is_version_4 { 4 } else { 3 });
         bench
             .run(Change::History(ChangeLogUpdate { is_whole: true, ..ChangeLogUpdate::default() }));
         bench.put("a", "1");

@@ -303,9 +303,8 @@ fn assert_known_kinds(engine: &dyn Reader) {
 }
 
 pub(super) fn set_rules(state: &ReplicaState, rules: EntryRules) {
-    state.set_version_4_rules(rules >= EntryRules::Version4);
-    state.set_version_5_rules(rules.is_version_5());
-    state.set_version_7_rules(rules.is_version_7());
+    let selects = |version: &u32| EntryRules::for_version(*version, rules.is_etcd()) == rules;
+    state.set_rules_version((0..100).find(selects).expect("a version has these rules"));
     if rules.is_etcd() {
         state.require_etcd_mode();
     }

@@ -94,7 +94,7 @@ fn charged_cost_covers_the_written_bytes() {
         let mut generator =
             Generator::new(seed, Workload { keys: 8, large_values, ttl_max: 5, is_etcd: false });
         let mut ledger = Ledger::new();
-        ledger.state.set_version_5_rules(seed % 4 >= 2);
+        ledger.state.set_rules_version(if seed % 4 >= 2 { 5 } else { 3 });
 
         for _ in 0..1_000 {
             let pause = Duration::from_millis(generator.random.random_range(0..200));

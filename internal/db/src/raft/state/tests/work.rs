@@ -193,7 +193,7 @@ fn reads_are_limited_only_in_entries_that_say_so() {
         assert!(matches!(outcomes[520], Outcome::Mismatch { actual: Version(1), .. }));
 
         // A standalone node stages an entry with the rules that it then writes to the log.
-        shard.state.set_version_4_rules(rules == EntryRules::Version4);
+        shard.state.set_rules_version(if rules == EntryRules::Version4 { 4 } else { 3 });
         let refuse = |_, error| panic!("{error}");
         let staged =
             shard.state.stage_commands(NOW, &mut vec![adds.clone()], Vec::as_slice, refuse);
