@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands and begin steps follow the rules of cluster version 5; `6` if its transactions and batches follow the rules of cluster version 7 |
+//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands and begin steps follow the rules of cluster version 5; `6` if its transactions and batches follow the rules of cluster version 7; `7` if all commands follow the rules of cluster version 8 |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -73,6 +73,7 @@ const VERSION_IN_ETCD_MODE: u8 = 3;
 const VERSION_IN_ETCD_MODE_5: u8 = 4;
 const VERSION_WITH_RULES_5: u8 = 5;
 const VERSION_WITH_RULES_7: u8 = 6;
+const VERSION_WITH_RULES_8: u8 = 7;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -116,8 +117,8 @@ pub struct DecodeError(pub(crate) usize);
 
 /// The cluster version whose rules apply to the transactions, batches, two-phase commit steps, index
 /// commands and [`Split::Begin`] steps of a log entry. The entry records this, because replicas learn
-/// the cluster version at different times. Outside etcd mode, the results of other commands must not
-/// depend on it.
+/// the cluster version at different times. Outside etcd mode, the results of other commands must be
+/// the same under all rules before [`Self::Version8`], which every entry of that version records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryRules {
     /// Only updates, field conditions and lease conditions count against the work budget.
@@ -130,6 +131,8 @@ pub enum EntryRules {
     Version5,
     /// As `Version5`, and a quota judges a transaction or a batch by the sum of its operations.
     Version7,
+    /// As `Version7`, and a full tenant may shrink a value under a history policy.
+    Version8,
     /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
     /// write can therefore precede the mode.
     Etcd,
@@ -144,6 +147,7 @@ impl EntryRules {
         match proposal.0.first() {
             Some(&VERSION_IN_ETCD_MODE_5) => Self::Etcd5,
             Some(&VERSION_IN_ETCD_MODE) => Self::Etcd,
+            Some(&VERSION_WITH_RULES_8) => Self::Version8,
             Some(&VERSION_WITH_RULES_7) => Self::Version7,
             Some(&VERSION_WITH_RULES_5) => Self::Version5,
             Some(&VERSION_WITH_RULES_4) => Self::Version4,
@@ -156,7 +160,8 @@ impl EntryRules {
         match (version, is_etcd) {
             (5.., true) => Self::Etcd5,
             (_, true) => Self::Etcd,
-            (7.., false) => Self::Version7,
+            (8.., false) => Self::Version8,
+            (7, false) => Self::Version7,
             (5..=6, false) => Self::Version5,
             (4, false) => Self::Version4,
             (..4, false) => Self::Version3,
@@ -165,13 +170,18 @@ impl EntryRules {
 
     /// True if these are rules of cluster version 5 or later, in either mode.
     pub const fn is_version_5(self) -> bool {
-        matches!(self, Self::Version5 | Self::Version7 | Self::Etcd5)
+        matches!(self, Self::Version5 | Self::Version7 | Self::Version8 | Self::Etcd5)
     }
 
     /// True if these are rules of cluster version 7 or later. The rules of etcd mode sort last, but
     /// have no quota balances.
     pub fn is_version_7(self) -> bool {
         self >= Self::Version7 && !self.is_etcd()
+    }
+
+    /// As [`Self::is_version_7`], for cluster version 8.
+    pub fn is_version_8(self) -> bool {
+        self >= Self::Version8 && !self.is_etcd()
     }
 
     /// True if these are rules of etcd mode.
@@ -197,7 +207,7 @@ impl Proposal {
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
         let mut cursor = Cursor::new(&self.0);
-        if !matches!(cursor.u8()?, VERSION..=VERSION_WITH_RULES_7) {
+        if !matches!(cursor.u8()?, VERSION..=VERSION_WITH_RULES_8) {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);
@@ -338,6 +348,7 @@ pub fn encode_proposal_with<'a>(
     buffer.push(match rules {
         EntryRules::Etcd5 => VERSION_IN_ETCD_MODE_5,
         EntryRules::Etcd => VERSION_IN_ETCD_MODE,
+        EntryRules::Version8 => VERSION_WITH_RULES_8,
         EntryRules::Version7
             if commands
                 .clone()

@@ -16,7 +16,8 @@ fn entry_rules_follow_the_cluster_version() {
         (Some(3), EntryRules::Version3),
         (Some(4), EntryRules::Version4),
         (Some(6), EntryRules::Version5),
-        (None, EntryRules::Version7),
+        (Some(7), EntryRules::Version7),
+        (None, EntryRules::Version8),
     ] {
         simulate(1, async || {
             let cluster = Cluster::new(Shape { version_max, ..shape() }, 1);

@@ -24,7 +24,8 @@ impl Proposal {
             working::EntryRules::Version3 => EntryRules::Version3,
             working::EntryRules::Version4
             | working::EntryRules::Version5
-            | working::EntryRules::Version7 => EntryRules::Version4,
+            | working::EntryRules::Version7
+            | working::EntryRules::Version8 => EntryRules::Version4,
             working::EntryRules::Etcd | working::EntryRules::Etcd5 => EntryRules::Etcd,
         }
     }

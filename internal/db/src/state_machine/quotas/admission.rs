@@ -3,6 +3,9 @@
 //! A command is checked before its first write, because a batch cannot be rolled back. From cluster
 //! version 7, a transaction or a batch sums its effects on each full tenant in a **balance**, and is
 //! accepted unless a balance is positive. Sums do not depend on which keys share a shard.
+//!
+//! From cluster version 8, a write that shrinks a value is accepted although it adds a version to the
+//! key history; see [`may_shrink`].
 
 use std::sync::Arc;
 
@@ -24,6 +27,20 @@ const EXAMINED_BYTES_MAX: usize = 256 << 20;
 /// The number of balances that one branch has in a shard. For further tenants, each operation is
 /// judged separately. Changing it needs a new cluster version.
 const BALANCES_MAX: usize = 16;
+
+/// Once a tenant uses this multiple of its byte limit, a shrinking write must halve its value.
+/// Changing it needs a new cluster version.
+const OVERSHOOT_FACTOR: u64 = 2;
+
+/// True if a full tenant may replace a value of `old_bytes` with one of `new_bytes`, although the
+/// history keeps both.
+///
+/// Removing one byte at a time would otherwise fill every version of every key, which is up to 250
+/// times the limit. With halving, all further versions of a key sum to less than its current value.
+const fn may_shrink(violation: &QuotaViolation, old_bytes: u64, new_bytes: u64) -> bool {
+    let is_far_over = violation.used >= violation.max.saturating_mul(OVERSHOOT_FACTOR);
+    new_bytes < old_bytes && (!is_far_over || new_bytes <= old_bytes / 2)
+}
 
 /// Returns the violation of the first balance that is positive.
 pub(in crate::state_machine) fn check_balances(
@@ -94,7 +111,7 @@ impl CommandBatch<'_> {
                             || balances.iter().any(|it| it.violation.has_limit_of(&violation)))
                 });
 
-                match (self.growth(violation.limit, key, value, sums.is_some())?, sums) {
+                match (self.growth(&violation, key, value, sums.is_some())?, sums) {
                     (Some(0), _) | (Some(..0), None) => {}
                     (Some(growth), Some(sums)) => QuotaBalance { violation, growth }.add_to(sums),
                     _ => return Ok(Err(violation)),
@@ -134,19 +151,19 @@ impl CommandBatch<'_> {
         }))
     }
 
-    /// Returns what a put of `value`, or a delete, adds to the usage that `limit` restricts. `None`
-    /// stands for an unknown positive amount, which saves work unless the result `is_summed`.
+    /// Returns what a put of `value`, or a delete, adds to the usage that `violation` concerns.
+    /// `None` stands for an unknown positive amount, which saves work unless the result `is_summed`.
     #[cold]
     fn growth(
         &mut self,
-        limit: QuotaLimit,
+        violation: &QuotaViolation,
         key: &Key,
         value: Option<&Value>,
         is_summed: bool,
     ) -> Result<Option<i64>> {
         let old = self.replaced_sizes(key)?;
         let existed = old.document_bytes > 0;
-        if limit == QuotaLimit::Keys {
+        if violation.limit == QuotaLimit::Keys {
             return Ok(Some(i64::from(value.is_some()) - i64::from(existed)));
         }
 
@@ -157,11 +174,17 @@ impl CommandBatch<'_> {
             // A delete is always accepted, even if the record of the removal outweighs the value.
             return Ok(Some((version_bytes - old_bytes).min(0)));
         };
-        if !is_summed && (!existed || version_bytes > 0) {
+
+        let old_value_bytes = old.document_bytes.saturating_sub(key.len() as u64);
+        let is_shrinking = self.rules.is_version_8()
+            && may_shrink(violation, old_value_bytes, value.bytes().len() as u64);
+        let waived_bytes = if is_shrinking { version_bytes } else { 0 };
+        if !is_summed && (!existed || version_bytes > waived_bytes) {
             return Ok(None);
         }
 
-        let mut growth = version_bytes - old_bytes + signed(key.len() + value.bytes().len());
+        let mut growth =
+            version_bytes - waived_bytes - old_bytes + signed(key.len() + value.bytes().len());
         for index in self.head.indexes.iter().flat_map(|catalog| catalog.covering(key)) {
             if (growth > 0 && !is_summed) || self.quota_work.examined_bytes > EXAMINED_BYTES_MAX {
                 return Ok(None);
@@ -169,7 +192,10 @@ impl CommandBatch<'_> {
             self.quota_work.examined_bytes += value.bytes().len() * index.definition.fields().len();
             growth += signed(indexes::cost::quota_bytes_of_value(index, key, value));
         }
-        Ok(Some(growth))
+
+        // A waived version makes the write acceptable, but must not pay for another write.
+        let charged = growth + waived_bytes;
+        Ok(Some(if growth <= 0 { charged.min(0) } else { charged }))
     }
 
     /// Returns the size of the version that a write adds. The versions that the write trims earn no

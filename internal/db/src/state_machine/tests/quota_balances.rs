@@ -40,6 +40,12 @@ impl Shard {
         outcome
     }
 
+    fn accepts_at_version_8(&self, command: Command) -> bool {
+        let outcome = self.apply_with(EntryRules::Version8, &[command]).remove(0);
+        assert_eq!(audit(&*self.engine), Ok(()));
+        !matches!(outcome, Outcome::OverQuota(_))
+    }
+
     fn accepts(&self, command: Command) -> bool {
         !matches!(self.outcome(command), Outcome::OverQuota(_))
     }
@@ -101,6 +107,49 @@ fn undo_works_at_the_byte_limit_and_cannot_be_repeated() {
 
     assert!(shard.accepts(delete("a/1")));
     assert!(!shard.accepts(rollback(&[("a/1", Some(700))])));
+}
+
+/// Returns a shard whose tenant is slightly above its limit, because of the history of `a/1`.
+fn full_of_history() -> Shard {
+    let shard = Shard::with_quota(2_000, ANY);
+    shard.apply(keep_history());
+    assert!(shard.accepts(txn(&[("a/1", Some(1_000))])));
+    shard
+}
+
+#[test]
+fn full_tenant_may_shrink_a_value_from_version_8() {
+    let put = |bytes| set("a/1", &"7".repeat(bytes));
+    for write in [put as fn(usize) -> Command, |bytes| txn(&[("a/1", Some(bytes))])] {
+        let shard = full_of_history();
+        assert!(!shard.accepts(write(999)), "cluster version 7");
+        assert!(!shard.accepts_at_version_8(write(1_000)));
+        assert!(shard.accepts_at_version_8(write(999)));
+        assert!(!shard.accepts_at_version_8(write(1_000)));
+    }
+}
+
+#[test]
+fn shrinking_pays_for_no_other_write_while_the_history_grows() {
+    let shard = full_of_history();
+    assert!(!shard.accepts_at_version_8(txn(&[("a/1", Some(600)), ("a/2", Some(1))])));
+    assert!(shard.accepts_at_version_8(txn(&[("a/1", Some(100)), ("a/2", Some(1))])));
+}
+
+#[test]
+fn small_steps_end_at_twice_the_limit_and_halving_stays_possible() {
+    let shard = full_of_history();
+    let accepts = |bytes: &usize| shard.accepts_at_version_8(txn(&[("a/1", Some(*bytes))]));
+
+    let accepted: Vec<_> = (0..1_000).rev().filter(accepts).collect();
+    assert_eq!(accepted, [999, 998, 499, 249, 124, 62, 31, 15, 7, 3, 1, 0]);
+}
+
+#[test]
+fn transaction_is_judged_by_its_sum_at_version_8() {
+    let shard = Shard::with_quota(ANY, 1);
+    shard.apply(set("a/1", "1"));
+    assert!(shard.accepts_at_version_8(txn(&[("a/2", Some(1)), ("a/1", None)])));
 }
 
 #[test]

@@ -42,6 +42,7 @@ mod restore_points;
 mod retries;
 mod revocations;
 pub(super) mod sessions;
+mod shrinking;
 mod snapshots;
 mod ttl_updates;
 mod versions;
@@ -113,6 +114,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(key_history::KeyHistory::new(2, 1_500)));
         workloads.push(Box::new(past_bank::PastBank::new(3, 1_500)));
         workloads.push(Box::new(quotas::Quotas::default()));
+        workloads.push(Box::new(shrinking::Shrinking::default()));
         workloads.push(Box::new(activity::Activity));
         workloads.push(Box::new(pipelines::Pipelines));
         workloads.push(Box::new(logouts::Logouts::default()));

@@ -79,7 +79,9 @@ impl Log {
             let stamp =
                 if generator.random.random_ratio(1, 20) { NOON } else { generator.now.as_millis() };
             // Version 5 starts late, so that there are indexes to upgrade.
-            let newest = if index > filled + count / 2 {
+            let newest = if index > filled + 2 * count / 3 {
+                EntryRules::Version8
+            } else if index > filled + count / 2 {
                 EntryRules::Version7
             } else if index > filled + count / 3 {
                 EntryRules::Version5
