@@ -7,6 +7,7 @@ use super::{AdminApi, CLUSTER, backups, changes, settings, users};
 use crate::access::Caller;
 use crate::access::Permission::Admin;
 use crate::access::{Grant, Permission};
+use crate::api::admin::preconditions::Precondition;
 use crate::api::call;
 use crate::api::kv::validate;
 use crate::api::memory::CallMemory;
@@ -95,10 +96,13 @@ impl<'a> Handler<'a> {
         let change = validate::settings_change(request)?;
         self.admin.check_schedule(&self.caller, change.backups).await?;
 
-        let before = settings::current(self.admin.cluster()).ok();
-        let settings = settings::change(self.admin.cluster(), change).await?;
-        describe_change(changes::of_fields(before.as_ref(), &settings));
-        Ok(UpdateClusterSettingsResponse { settings: Some(settings) })
+        let before = settings::current(self.admin.cluster()).ok().and_then(|it| it.settings);
+        let precondition = Precondition::read(&self.headers);
+        let response = settings::change_if(self.admin.cluster(), change, &precondition).await?;
+        if let Some(settings) = &response.settings {
+            describe_change(changes::of_fields(before.as_ref(), settings));
+        }
+        Ok(response)
     }
 
     pub(super) async fn split_cluster(

@@ -1,9 +1,11 @@
-//! The maintenance service: node health, cordons, split cancellation and bulk lease revocation.
+//! The maintenance service: node health, cordons, split cancellation, bulk lease revocation, and the
+//! prediction for a history policy.
 
 use futures::future::{OptionFuture, join5};
 
 use super::handlers::Handler;
 use super::{AdminApi, CLUSTER, pending_split, split};
+use crate::access::Permission;
 use crate::api::admin::member::Member;
 use crate::api::call::Call;
 use crate::api::kv::validate;
@@ -14,8 +16,9 @@ use crate::node::Node;
 use crate::prelude::*;
 use crate::proto::admin::{
     CancelSplitRequest, CancelSplitResponse, CordonNodeRequest, CordonNodeResponse,
-    GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, RevokeLeasesRequest,
-    RevokeLeasesResponse, UncordonNodeRequest, UncordonNodeResponse,
+    GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, PredictHistoryRequest,
+    PredictHistoryResponse, RevokeLeasesRequest, RevokeLeasesResponse, UncordonNodeRequest,
+    UncordonNodeResponse,
 };
 use crate::raft::types::GroupId;
 
@@ -24,9 +27,28 @@ impl Handler<'_> {
         &self,
         request: CordonNodeRequest,
     ) -> Result<CordonNodeResponse> {
-        self.begin_cluster_change(&request.id, "").await?;
-        self.member("cordons")?.cordon(validate::node("id", request.id)?).await?;
-        Ok(CordonNodeResponse::default())
+        let CordonNodeRequest { id, force, .. } = request;
+        self.begin_cluster_change(&id, if force { "force true" } else { "" }).await?;
+        let (member, node) = (self.member("cordons")?, validate::node("id", id)?);
+        if force {
+            member.cordon(node).await?;
+        } else {
+            member.cordon_safely(node).await?;
+        }
+
+        let mut response = CordonNodeResponse::default();
+        response.safe_to_stop = !force;
+        Ok(response)
+    }
+
+    pub(super) async fn predict_history(
+        &self,
+        request: PredictHistoryRequest,
+    ) -> Result<PredictHistoryResponse> {
+        let api = &self.admin.api;
+        api.authorize(&self.caller, Permission::Admin).map(drop)?;
+        let call = Call::new(self.caller.clone(), &self.headers, api.limits());
+        Box::pin(api.predict_history(request, call)).await
     }
 
     pub(super) async fn uncordon_node(

@@ -30,7 +30,7 @@ admin_services! {
             ListShards list_shards(ListShardsRequest) -> ListShardsResponse
                 |admin, _, granted| admin.shards(granted).await;
             GetClusterSettings get_cluster_settings(GetClusterSettingsRequest) -> GetClusterSettingsResponse
-                |admin, _, _| Ok(pb::GetClusterSettingsResponse { settings: Some(settings::current(admin.cluster())?) });
+                |admin, _, _| settings::current(admin.cluster());
             GetCheck get_check(GetCheckRequest) -> GetCheckResponse
                 |admin, request, _| {
                     let node = validate::node("node", request.node)?;
@@ -113,6 +113,7 @@ admin_services! {
             CancelSplit cancel_split(CancelSplitRequest) -> CancelSplitResponse;
             PostponeSplit postpone_split(PostponeSplitRequest) -> PostponeSplitResponse;
             PredictSplit predict_split(PredictSplitRequest) -> PredictSplitResponse;
+            PredictHistory predict_history(PredictHistoryRequest) -> PredictHistoryResponse;
             ListEvents list_events(ListEventsRequest) -> ListEventsResponse;
             RecordRestore record_restore(RecordRestoreRequest) -> RecordRestoreResponse;
             RevokeLeases revoke_leases(RevokeLeasesRequest) -> RevokeLeasesResponse;

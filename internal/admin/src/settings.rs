@@ -2,15 +2,33 @@
 //! a node's own member is used directly.
 
 use crate::api::ClusterAdmin;
+use crate::api::admin::preconditions::Precondition;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
-use crate::proto::admin::{ClusterSettings, UpdateClusterSettingsRequest};
+use crate::proto::admin::{
+    ClusterSettings, GetClusterSettingsResponse, UpdateClusterSettingsRequest,
+    UpdateClusterSettingsResponse,
+};
 
-pub(crate) fn current(cluster: &dyn ClusterAdmin) -> Result<ClusterSettings> {
-    match cluster.as_member() {
-        Some(member) => member.cluster_settings(),
-        None => cluster.settings().map(Into::into),
+pub(crate) fn current(cluster: &dyn ClusterAdmin) -> Result<GetClusterSettingsResponse> {
+    if let Some(member) = cluster.as_member() {
+        return member.settings_snapshot();
     }
+    let settings = Some(cluster.settings()?.into());
+    Ok(GetClusterSettingsResponse { settings, ..GetClusterSettingsResponse::default() })
+}
+
+/// Like [`change`], but only if the settings satisfy `precondition`.
+pub(crate) async fn change_if(
+    cluster: &dyn ClusterAdmin,
+    request: UpdateClusterSettingsRequest,
+    precondition: &Precondition,
+) -> Result<UpdateClusterSettingsResponse> {
+    if let Some(member) = cluster.as_member() {
+        return member.update_settings(request, precondition).await;
+    }
+    let settings = Some(change(cluster, request).await?);
+    Ok(UpdateClusterSettingsResponse { settings, revision: 0 })
 }
 
 pub(crate) async fn change(

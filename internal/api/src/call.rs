@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::CertificateExpiry;
+use super::admin::preconditions::Precondition;
 use super::kv::validate;
 use super::memory::CallMemory;
 use super::middleware::audit::AuditedCall;
@@ -70,13 +71,16 @@ pub struct Call {
     pub(super) origin: Option<Arc<AuditedCall>>,
     /// The expiry of the client certificate, which ends streams.
     pub(super) expiry: Option<Arc<CertificateExpiry>>,
+    /// The precondition of a change to a quota or a history policy.
+    pub(super) precondition: Precondition,
 }
 
 impl Call {
     /// Reads the deadline from the request headers. Uses the default if the header is missing or
     /// invalid.
     pub fn new(caller: Caller, headers: &HeaderMap, limits: &RequestLimits) -> Self {
-        Self::within(caller, requested_timeout(headers), limits)
+        let precondition = Precondition::read(headers);
+        Self { precondition, ..Self::within(caller, requested_timeout(headers), limits) }
     }
 
     /// Uses the timeout that the client requested, or the default.
@@ -89,6 +93,7 @@ impl Call {
             memory: CallMemory::default(),
             origin: None,
             expiry: None,
+            precondition: Precondition::default(),
         }
     }
 

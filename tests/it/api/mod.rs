@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod conditions;
+mod config_conflicts;
 mod error_causes;
 mod expiry;
 mod history_policies;

@@ -391,6 +391,8 @@ impl Client {
         postpone_split: maintenance(PostponeSplitRequest) -> PostponeSplitResponse, write;
         /// Predicts the size of each shard after a split.
         predict_split: maintenance(PredictSplitRequest) -> PredictSplitResponse, slow_write;
+        /// Finds the tenants that a new history policy would block.
+        predict_history: maintenance(PredictHistoryRequest) -> PredictHistoryResponse, read;
         /// Returns whether the cluster is in etcd mode.
         get_etcd_mode: maintenance(GetEtcdModeRequest) -> GetEtcdModeResponse, read;
         /// Loads keys with etcd's metadata. Idempotent.

@@ -4,6 +4,7 @@
 //! Each request becomes a state transition, which takes effect when the meta group commits it. The
 //! controller (`node/controller`) then reconciles the cluster with the new state.
 
+mod quorum;
 mod settings;
 mod topology;
 
@@ -16,8 +17,10 @@ use futures::future::ready;
 use kvstore_internal_net::compat::proto::admin as released;
 use parking_lot::Mutex;
 
+pub(super) use self::settings::revision as settings_revision;
 use crate::access::Document;
 use crate::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused};
+use crate::admin::preconditions::Precondition;
 use crate::admin::split;
 use crate::cluster::{
     BackupPlan, Capability, ClusterState, Feature, NodeLifecycle, TransitionError, list,
@@ -27,7 +30,10 @@ use crate::middleware::admin_call::change_committed;
 use crate::node::Node;
 use crate::node::lag_survey::LagSurveyor;
 use crate::prelude::*;
-use crate::proto::admin::{self, ClusterSettings, ListNodesResponse, UpdateClusterSettingsRequest};
+use crate::proto::admin::{
+    self, ClusterSettings, GetClusterSettingsResponse, ListNodesResponse,
+    UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
+};
 use crate::proto::v1::GetRingResponse;
 use crate::raft::health::Degradation;
 use crate::raft::types::{GroupId, NodeName};
@@ -65,6 +71,43 @@ impl Member {
     ) -> Self {
         let (reaches, is_wiped) = (Box::new(reaches), Box::new(is_wiped));
         Self { own, node, reaches, is_wiped, kept: Mutex::new(None), lag: LagSurveyor::default() }
+    }
+
+    /// Returns the cluster-wide settings with their revision.
+    pub fn settings_snapshot(&self) -> Result<GetClusterSettingsResponse> {
+        self.state().map(|state| settings::snapshot(&state))
+    }
+
+    /// Changes the cluster-wide settings if they satisfy `precondition`.
+    pub async fn update_settings(
+        &self,
+        change: UpdateClusterSettingsRequest,
+        precondition: &Precondition,
+    ) -> Result<UpdateClusterSettingsResponse> {
+        let condition = precondition.clone();
+        let update = self.propose(move |state| {
+            let before = state.clone();
+            let settings = Some(settings::update(state, &change)?);
+            condition.check_settings(&before, state)?;
+            Ok(UpdateClusterSettingsResponse { settings, revision: settings_revision(state) })
+        });
+        update.await.map_err(|error| precondition.explain(error))
+    }
+
+    /// Cordons a node if every group keeps its quorum without it. The transition counts the other
+    /// cordons, so two concurrent requests cannot both take a group's last spare voter.
+    pub async fn cordon_safely(&self, name: NodeName) -> Result<()> {
+        let node = self.node()?;
+        let lagging = Box::pin(self.lag.survey(node)).await;
+        let state = self.state()?;
+        let availability = quorum::Availability { reached: self.reached(&state), lagging };
+
+        let meta_voters = self.meta_voters();
+        self.propose(move |state| {
+            state.cordon(&name, &meta_voters)?;
+            availability.check_stoppable(state, &name, &meta_voters)
+        })
+        .await
     }
 
     fn degradation(&self, name: &NodeName) -> Option<Degradation> {
@@ -130,7 +173,7 @@ pub impl Member {
         state.members.keys().filter(|name| self.is_up(name)).cloned().collect()
     }
 
-    /// Puts a node into maintenance mode.
+    /// Puts a node into maintenance mode, even if a quorum depends on it.
     fn cordon(&self, name: NodeName) -> ClusterFuture<()> {
         let meta_voters = self.meta_voters();
         self.propose(move |state| state.cordon(&name, &meta_voters))

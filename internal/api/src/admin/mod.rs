@@ -8,7 +8,7 @@
 //! * `certificates`: revokes and allows single client certificates.
 //! * `data_rpcs`, `load`: the admin RPCs that carry bulk data or measure the transport.
 //! * `indexes`: creates, lists and drops secondary indexes.
-//! * `preconditions`: conditional changes of users and roles.
+//! * `preconditions`: conditional changes of the configuration.
 //! * `slow`: the slow request log.
 //! * `split`: the start and the progress of a resharding.
 //! * `users`: users, roles and tokens.
@@ -22,7 +22,7 @@ pub mod data_rpcs;
 mod indexes;
 pub mod load;
 pub mod member;
-mod preconditions;
+pub mod preconditions;
 mod reused_names;
 mod slow;
 pub mod split;

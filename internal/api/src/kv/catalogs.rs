@@ -14,7 +14,36 @@ use crate::prelude::*;
 use crate::router::Router;
 use crate::router::catalogs::Catalog;
 
+/// The entry of the catalog `C` that a request changes.
+pub(super) struct CatalogEntry<'a, C> {
+    /// What the entry is, such as `quota`.
+    pub(super) kind: &'static str,
+    /// Returns the entry's revision, or `None` if the catalog lacks the entry.
+    pub(super) revision: &'a (dyn Fn(&C) -> Option<u64> + Sync),
+}
+
 impl Api {
+    /// Like [`Self::change_catalog`], but only if `entry` satisfies the call's precondition.
+    pub(super) async fn change_catalog_entry<C: Catalog>(
+        &self,
+        router: &Router,
+        entry: CatalogEntry<'_, C>,
+        transition: &(dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync),
+        describe: &(dyn Fn(&C, &C, bool) -> String + Sync),
+        call: &Call,
+    ) -> Result<(bool, C)> {
+        let CatalogEntry { kind, revision } = entry;
+        let conditional = |state: &mut ClusterState| {
+            let before = revision(C::of(state));
+            let result = transition(state)?;
+            call.precondition.check_change(kind, before, revision(C::of(state)))?;
+            Ok(result)
+        };
+
+        let result = self.change_catalog(router, &conditional, describe, call).await;
+        result.map_err(|error| call.precondition.explain(error))
+    }
+
     /// Commits, audits and publishes a `transition` of the catalog `C`. Returns its result with the
     /// resulting catalog. `describe` gets the catalogs before and after, and the result.
     pub(crate) async fn change_catalog<C: Catalog>(

@@ -1,11 +1,15 @@
 //! Converts the cluster-wide settings between the API and the cluster state.
 
+use prost::Message as _;
+
+use crate::admin::preconditions::revision_of;
 use crate::cluster::{
     ClusterState, ClusterStateLeaderZonesExt as _, EtcdMembers as _, RetentionPolicy,
     TransitionError, Zone,
 };
 use crate::proto::admin::{
-    BackupSchedule, ClusterSettings, LeaderZones, UpdateClusterSettingsRequest,
+    BackupSchedule, ClusterSettings, ContinuousBackup, GetClusterSettingsResponse, LeaderZones,
+    UpdateClusterSettingsRequest,
 };
 
 /// Applies the settings that are set in `change`, and returns the resulting settings.
@@ -42,6 +46,25 @@ pub(super) fn update(
         state.schedule_backups(backups.every_seconds, keep)?;
     }
     Ok(describe(state))
+}
+
+/// Returns all settings with their revision.
+pub(super) fn snapshot(state: &ClusterState) -> GetClusterSettingsResponse {
+    let continuous_backup = state.continuous_backup().map(|current| {
+        let mut message = ContinuousBackup::default();
+        message.retention_seconds = current.retention_seconds;
+        message.interval_seconds = current.interval_seconds;
+        message
+    });
+
+    let settings = Some(describe(state));
+    let values = GetClusterSettingsResponse { settings, continuous_backup, revision: 0 };
+    GetClusterSettingsResponse { revision: revision_of(&values.encode_to_vec()), ..values }
+}
+
+/// Returns the revision of the settings, which includes those of continuous backup.
+pub(in crate::admin) fn revision(state: &ClusterState) -> u64 {
+    snapshot(state).revision
 }
 
 pub(super) fn describe(state: &ClusterState) -> ClusterSettings {

@@ -4,6 +4,7 @@ mod errors;
 mod pages;
 mod past;
 mod policies;
+mod prediction;
 mod purge;
 mod rollback;
 mod versions;

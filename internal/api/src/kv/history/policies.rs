@@ -5,13 +5,15 @@ use tokio::time::timeout_at;
 
 use crate::Api;
 use crate::access::{Permission, allow};
+use crate::admin::preconditions::revision_of;
 use crate::backup::points::format_time;
 use crate::call::Call;
 use crate::cluster::{
     ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits, HistoryPolicy,
-    KeyScope,
+    KeyScope, TransitionError,
 };
 use crate::error::Result;
+use crate::kv::catalogs::CatalogEntry;
 use crate::kv::query::may_read_prefix;
 use crate::kv::scopes::{
     concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
@@ -22,6 +24,7 @@ use crate::proto::v1::{
     self, DisableHistoryRequest, DisableHistoryResponse, EnableHistoryRequest,
     EnableHistoryResponse, ListHistoryPoliciesRequest, ListHistoryPoliciesResponse,
 };
+use crate::router::Router;
 use crate::router::catalogs::shard_deadline;
 
 impl Api {
@@ -50,8 +53,7 @@ impl Api {
             let node = self.history_member()?.node()?;
             let enable =
                 |state: &mut ClusterState| state.enable_history(&scope, limits, now_ms(node));
-            let (created, catalog) =
-                self.change_catalog(router, &enable, &audit(&scope), &call).await?;
+            let (created, catalog) = self.change_policy(router, &scope, &enable, &call).await?;
             let id = catalog.find(&scope).expect("the transition has stored the policy").id;
 
             // The policy exists, so an unavailable shard must not fail the call.
@@ -86,8 +88,7 @@ impl Api {
 
             self.history_member()?;
             let disable = |state: &mut ClusterState| Ok(state.disable_history(&scope));
-            let (disabled, _) =
-                self.change_catalog(router, &disable, &audit(&scope), &call).await?;
+            let (disabled, _) = self.change_policy(router, &scope, &disable, &call).await?;
 
             let mut response = DisableHistoryResponse::default();
             response.disabled = disabled;
@@ -132,6 +133,25 @@ impl Api {
         })
         .await
     }
+
+    async fn change_policy(
+        &self,
+        router: &Router,
+        scope: &KeyScope,
+        transition: &(dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync),
+        call: &Call,
+    ) -> Result<(bool, HistoryCatalog)> {
+        let revision = |catalog: &HistoryCatalog| catalog.find(scope).map(policy_revision);
+        let entry = CatalogEntry { kind: "history policy", revision: &revision };
+        self.change_catalog_entry(router, entry, transition, &audit(scope), call).await
+    }
+}
+
+/// Covers the limits that apply and the limits that were requested, but not the backfill's progress.
+fn policy_revision(policy: &HistoryPolicy) -> u64 {
+    let (versions, keep_seconds) = policy.requested_limits();
+    let limits = [policy.versions, policy.keep_seconds, versions, keep_seconds];
+    revision_of(limits.map(u32::to_le_bytes).as_flattened())
 }
 
 /// Describes a change of the policy of `scope` for the audit log.
@@ -202,6 +222,7 @@ fn to_message(
         .zip(catalog.times.consistent_since_ms())
         .map(|(earliest_ms, since_ms)| earliest_ms.max(since_ms));
     message.size_bytes = size_bytes;
+    message.revision = policy_revision(policy);
     message
 }
 

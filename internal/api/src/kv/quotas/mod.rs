@@ -6,9 +6,13 @@ use kvstore_internal_core::operations::Rpc;
 
 use crate::Api;
 use crate::access::{Permission, allow};
+use crate::admin::preconditions::revision_of;
 use crate::call::Call;
-use crate::cluster::{ClusterState, ClusterStateQuotasExt as _, KeyScope, Quota, QuotaCatalog};
+use crate::cluster::{
+    ClusterState, ClusterStateQuotasExt as _, KeyScope, Quota, QuotaCatalog, TransitionError,
+};
 use crate::error::Result;
+use crate::kv::catalogs::CatalogEntry;
 use crate::kv::scopes::{
     concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
 };
@@ -17,6 +21,7 @@ use crate::proto::v1::{
     self, DeleteQuotaRequest, DeleteQuotaResponse, ListQuotasRequest, ListQuotasResponse,
     SetQuotaRequest, SetQuotaResponse,
 };
+use crate::router::Router;
 use crate::router::catalogs::shard_deadline;
 
 impl Api {
@@ -42,8 +47,7 @@ impl Api {
             }
 
             let set = |state: &mut ClusterState| state.set_quota(&scope, max_bytes, max_keys);
-            let (created, catalog) =
-                self.change_catalog(router, &set, &audit(&scope), &call).await?;
+            let (created, catalog) = self.change_quota(router, &scope, &set, &call).await?;
             let quota = catalog.find(&scope).expect("the transition has stored the quota");
             let is_ready = router.has_counted(&catalog, shard_deadline(call.deadline)).await;
 
@@ -69,7 +73,7 @@ impl Api {
                 stored_scope(request.prefix.as_deref(), &request.pattern, Quota::SCOPE_BYTES_MAX)?;
 
             let delete = |state: &mut ClusterState| Ok(state.delete_quota(&scope));
-            let (deleted, _) = self.change_catalog(router, &delete, &audit(&scope), &call).await?;
+            let (deleted, _) = self.change_quota(router, &scope, &delete, &call).await?;
 
             let mut response = DeleteQuotaResponse::default();
             response.deleted = deleted;
@@ -101,6 +105,23 @@ impl Api {
         })
         .await
     }
+
+    async fn change_quota(
+        &self,
+        router: &Router,
+        scope: &KeyScope,
+        transition: &(dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync),
+        call: &Call,
+    ) -> Result<(bool, QuotaCatalog)> {
+        let revision = |catalog: &QuotaCatalog| catalog.find(scope).map(quota_revision);
+        let entry = CatalogEntry { kind: "quota", revision: &revision };
+        self.change_catalog_entry(router, entry, transition, &audit(scope), call).await
+    }
+}
+
+fn quota_revision(quota: &Quota) -> u64 {
+    let limits = [quota.max_bytes, quota.max_keys].map(|limit| limit.map_or(u128::MAX, u128::from));
+    revision_of(limits.map(u128::to_le_bytes).as_flattened())
 }
 
 /// Describes a change of the quota of `scope` for the audit log.
@@ -131,5 +152,6 @@ fn to_message(quota: &Quota, is_ready: bool) -> v1::Quota {
     message.max_bytes = quota.max_bytes;
     message.max_keys = quota.max_keys;
     message.ready = is_ready;
+    message.revision = quota_revision(quota);
     message
 }

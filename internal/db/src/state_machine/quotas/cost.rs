@@ -1,11 +1,14 @@
 //! The sizes that quotas count, and the disk space and memory that counting needs.
 
 use crate::cluster::{QuotaCatalog, TENANTS_PER_KEY_MAX};
-use crate::command::{Change, Command, IndexCommand, KeyHistoryCommand, QuotaCommand};
+use crate::command::{
+    Attribution, AttributionFields, Change, Command, IndexCommand, KeyHistoryCommand, QuotaCommand,
+};
 use crate::state_machine::key_history::rows::{HistoryRowKey, Timeline};
 use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
 use crate::state_machine::record::DOCUMENT;
 use crate::types::{KEY_BYTES_MAX, Key};
+use crate::util::time::Timestamp;
 
 /// Bounds a ledger row, a counter or a mark, besides the name in its key. It counts against the
 /// limits of an entry, so changing it needs a new cluster version.
@@ -18,6 +21,13 @@ pub(super) const VERSION_BYTES: usize = 32;
 pub(super) fn history_bytes(key: &[u8], timeline: &Timeline) -> u64 {
     let overhead = (VERSION_BYTES + key.len()) as u64;
     timeline.entries.iter().map(|entry| overhead + u64::from(entry.bytes)).sum()
+}
+
+/// Returns what a new history policy adds at `time` to the usage of `keys` documents, whose keys and
+/// values have `bytes`.
+pub fn backfill_bytes(keys: u64, bytes: u64, time: Timestamp) -> u64 {
+    let attribution = Attribution::new(AttributionFields::at(time));
+    bytes + keys * (VERSION_BYTES + attribution.as_bytes().len()) as u64
 }
 
 /// Bounds the row of a key or a tenant.

@@ -17,6 +17,7 @@ pub mod testing;
 use std::collections::BTreeMap;
 
 pub(super) use self::admission::check_balances;
+pub use self::cost::backfill_bytes;
 pub(crate) use self::rejection::quota_error;
 use self::rows::{CATALOG, COUNTER, LEDGER, LedgerRow, MARK, PROGRESS, Usage, read_row, row_key};
 use super::key_history::rows::Timeline;

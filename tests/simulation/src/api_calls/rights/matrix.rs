@@ -22,7 +22,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 125] = [
+pub(super) const METHODS: [(&str, &str); 126] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -119,6 +119,7 @@ pub(super) const METHODS: [(&str, &str); 125] = [
     ("/kvstore.admin.v1.MaintenanceService/CancelSplit", "A"),
     ("/kvstore.admin.v1.MaintenanceService/PostponeSplit", "A"),
     ("/kvstore.admin.v1.MaintenanceService/PredictSplit", "A"),
+    ("/kvstore.admin.v1.MaintenanceService/PredictHistory", "A"),
     ("/kvstore.admin.v1.MaintenanceService/ListEvents", "OA"),
     ("/kvstore.admin.v1.MaintenanceService/RecordRestore", "A"),
     ("/kvstore.admin.v1.MaintenanceService/RevokeLeases", "A"),
