@@ -3,6 +3,7 @@
 use super::handlers::Handler;
 use super::{AdminApi, CLUSTER, changes};
 use crate::access::Permission;
+use crate::api::admin::preconditions::Precondition;
 use crate::error::Result;
 use crate::prelude::*;
 use crate::proto::admin::{
@@ -31,7 +32,11 @@ impl Handler<'_> {
         self.begin_cluster_change(CLUSTER, &description).await?;
 
         let authorize = || self.admin.api.authorize(&self.caller, Permission::Admin).map(drop);
-        self.admin.operations.agent.set_continuous_backup(request.settings, authorize).await?;
+        let precondition = Precondition::read(&self.headers);
+        let check = |before: &_, after: &_| precondition.check_settings(before, after);
+        let agent = &self.admin.operations.agent;
+        let result = agent.set_continuous_backup(request.settings, authorize, &check).await;
+        result.map_err(|error| precondition.explain(error))?;
         Ok(SetContinuousBackupResponse::default())
     }
 }

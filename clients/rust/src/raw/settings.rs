@@ -54,13 +54,13 @@ impl Client {
 
     /// Sets the backup schedule. Has a long deadline, because the nodes first check their target.
     #[doc(hidden)]
-    pub async fn schedule_backups(
+    pub async fn schedule_backups<Response: Message + Default>(
         &self,
         schedule: BackupSchedule,
-    ) -> Result<UpdateClusterSettingsResponse, Failure> {
+    ) -> Result<Response, Failure> {
         let request =
             working::UpdateClusterSettingsRequest { backups: Some(schedule), ..Default::default() };
-        Ok(self.send_settings(CallPolicy::slow_write(self.timeout), request).await?.into_released())
+        transcode(&self.send_settings(CallPolicy::slow_write(self.timeout), request).await?)
     }
 
     fn send_get_settings(

@@ -211,7 +211,7 @@ impl Rest {
             {
                 Err(names_no_key())
             }
-            _ if paths::is_for_admins(request.path) => {
+            _ if paths::is_for_admins(request.path) || paths::changes_policy(request.path) => {
                 Ok(self.require(request, &request.query).await)
             }
             _ if !paths::is_of_keys(request.path) => self.run(request, &request.query).await,

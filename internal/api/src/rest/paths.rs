@@ -126,6 +126,13 @@ pub(crate) fn is_of_indexes(path: &str) -> bool {
     below(path, INDEXES).is_some()
 }
 
+/// True if the path changes a quota or a history policy.
+pub(super) fn changes_policy(path: &str) -> bool {
+    let action = |root| below(path, root).unwrap_or_default();
+    matches!(action("/api/v1/history"), "enable" | "disable")
+        || matches!(action("/api/v1/quotas"), "set" | "delete")
+}
+
 /// True if a path is admin-only regardless of method. This covers all access control paths except
 /// `whoami`.
 pub(crate) fn is_for_admins(path: &str) -> bool {

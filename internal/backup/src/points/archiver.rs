@@ -19,7 +19,7 @@ use super::format::PointName;
 use super::index::{PointIndex, Window};
 use super::snapshot::Reads;
 use super::writer::PointWriter;
-use crate::cluster::{ClusterState, ContinuousBackup};
+use crate::cluster::{ClusterState, ContinuousBackup, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::node_target::{on_thread, unusable};
 use crate::prelude::*;
@@ -345,11 +345,12 @@ impl Agent {
 #[easy_ext::ext(AgentArchiverExt)]
 pub impl Agent {
     /// Enables, changes or disables continuous backup. Calls `authorize` just before the change,
-    /// because the checks can take seconds.
+    /// because the checks can take seconds. `check` gets the states before and after the change.
     async fn set_continuous_backup(
         &self,
         settings: Option<admin::ContinuousBackup>,
         authorize: impl FnOnce() -> Result<()>,
+        check: &(dyn Fn(&ClusterState, &ClusterState) -> Result<(), TransitionError> + Sync),
     ) -> Result<()> {
         let meta = self.node()?.meta();
         let change = |state: &mut ClusterState| {
@@ -370,7 +371,12 @@ pub impl Agent {
             self.check_target().await?;
         }
         authorize()?;
-        meta.change(change).await
+        meta.change(|state| {
+            let before = state.clone();
+            change(state)?;
+            check(&before, state)
+        })
+        .await
     }
 
     /// Returns the settings of continuous backup and, unless `settings_only`, the restorable windows.
