@@ -19,7 +19,7 @@ async fn cordoned_node_keeps_its_replicas_and_leads_nothing_until_it_is_uncordon
 
     // The first node has no replica of some shards that these nodes lead.
     for name in &names[1..] {
-        cluster.kvstore_until_ok(&["node", "cordon", name]).await;
+        cluster.kvstore_until_ok(&["node", "cordon", name, "--force"]).await;
         cluster.settles_when(&names, |seen| seen.nodes[*name].leaders == 0).await;
         cluster.kvstore_until_ok(&["node", "uncordon", name]).await;
     }
@@ -39,4 +39,29 @@ async fn cordoned_node_keeps_its_replicas_and_leads_nothing_until_it_is_uncordon
 
     cluster.kvstore_until_ok(&["node", "uncordon", "n1"]).await;
     cluster.settles_when(&names, |seen| seen.nodes["n1"].leaders > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn cordon_fails_if_stopping_the_node_would_lose_a_quorum() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
+    let cordoned = async |cluster: &Cluster| {
+        let listed = cluster.kvstore(&["node", "list", "-o", "json"]).await.expect("a listing");
+        listed.matches(r#""cordoned":true"#).count()
+    };
+
+    cluster.kvstore_until_ok(&["node", "cordon", "n1"]).await;
+    let error = cluster.kvstore(&["node", "cordon", "n2"]).await.expect_err("n1 may be stopped");
+    let expected = "the meta group and 1 of 1 shards without a quorum, because n1 is cordoned";
+    assert!(error.contains(expected), "{error}");
+    assert_eq!(cordoned(&cluster).await, 1);
+
+    // A repeated cordon checks again, so that a script can run it just before the stop.
+    cluster.stop_node(2).await;
+    let error = cluster.kvstore(&["node", "cordon", "n1"]).await.expect_err("n3 is down");
+    assert!(error.contains("without a quorum, because n3 is"), "{error}");
+
+    cluster.kvstore_until_ok(&["node", "cordon", "n2", "--force"]).await;
+    assert_eq!(cordoned(&cluster).await, 2);
 }

@@ -49,14 +49,6 @@ async fn assert_probes(cluster: &Cluster, node: &Process, expected: bool) {
     assert_eq!(response.is_ok(), expected, "{response:?}");
 }
 
-/// Returns the warning for a cordon of `id`, and removes the cordon.
-async fn cordon_warning(cluster: &Cluster, contact: &Process, id: &str) -> Value {
-    let response = run(cluster, contact, &["node", "cordon", id]);
-    assert_eq!(response["lagChecked"], true, "{response}");
-    cluster.kvstore_until_ok(&["node", "uncordon", id]).await;
-    response["warning"].clone()
-}
-
 fn doctor_finds_lag(cluster: &Cluster, node: &Process) -> bool {
     let report = run(cluster, node, &["doctor"]);
     let mut findings = report["findings"].as_array().expect("a report").iter();
@@ -110,10 +102,10 @@ async fn node_is_not_ready_during_its_snapshot_which_is_unthrottled_for_a_quorum
 
     let follower = 1 - cluster.leader_of(0).await.expect("two nodes are a quorum");
     let next = cluster.nodes[follower].name.clone();
-    let warning = cordon_warning(&cluster, lagging, &next).await.to_string();
+    let error = cluster.kvstore(&["node", "cordon", &next]).await.expect_err("n3 lags");
     assert!(
-        warning.contains("leave 1 of 1 shards without a quorum, because n3 is catching up"),
-        "{warning}"
+        error.contains("leave 1 of 1 shards without a quorum, because n3 is catching up"),
+        "{error}"
     );
     assert!(doctor_finds_lag(&cluster, lagging));
     assert_probes(&cluster, lagging, false).await;
@@ -133,5 +125,5 @@ async fn node_is_not_ready_during_its_snapshot_which_is_unthrottled_for_a_quorum
     let recovered = &cluster.nodes[2];
     assert_probes(&cluster, recovered, true).await;
     assert!(!doctor_finds_lag(&cluster, recovered));
-    assert_eq!(cordon_warning(&cluster, recovered, &next).await, Value::Null);
+    assert_eq!(run(&cluster, recovered, &["node", "cordon", &next])["cordoned"], true);
 }

@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use crate::cli::documents::cli;
-use crate::cli::full_tenant::{advised_command, shell};
 use crate::cli::key_history::{column, node_with_history};
 use crate::support::cli::Ended;
 use crate::support::node::{TestNode, eventually};
@@ -45,36 +44,40 @@ async fn wildcard_in_a_prefix_warns_and_a_pattern_records() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unconfirmed_lower_limit_can_be_undone_with_the_printed_command() {
+async fn lower_limit_needs_yes_only_if_it_deletes_versions() {
     let node = node_with_history().await;
     put_versions(&node, "config/a", 5);
-    let lower = "history enable --prefix config/ --versions 2 --keep 7";
+    let lower = "history enable --prefix config/ --versions 2";
 
-    let preview = cli(&node, "history enable --prefix config/ --versions 2 --dry-run").done();
+    let preview = cli(&node, &format!("{lower} --dry-run")).done();
     assert!(preview.contains("delete 3 past versions of 1 key"), "{preview}");
+    let error = cli(&node, lower).failed(2);
+    assert!(error.contains("from 20 versions, 90d to 2 versions, 90d"), "{error}");
     assert_eq!(policy(&node)["versions"], 20);
 
-    let warned = warning(&node, lower);
-    for part in ["means 7 seconds", "from 20 versions, 90d to 2 versions, 7s", "apply until"] {
-        assert!(warned.contains(part), "{warned}");
-    }
-    assert!(cli(&node, "history list").done().contains("earlier limits until"));
+    assert_eq!(warning(&node, "history enable --prefix config/ --versions 5"), "");
+    let lowered = policy(&node);
+    assert_eq!(json!([lowered["versions"], lowered["graceUntilMs"]]), json!([5, null]));
 
-    // A repeated script stays in the grace period, and a write trims nothing during it.
-    let deadline = || policy(&node)["graceUntilMs"].as_u64().expect("a grace period");
-    let first_deadline = deadline();
-    warning(&node, lower);
-    assert!(deadline().abs_diff(first_deadline) < 60_000);
-    put_versions(&node, "config/a", 1);
-
-    shell(&node, advised_command(&warned, "kvstore history enable").expect("an undo")).done();
-    let restored = policy(&node);
-    assert_eq!(json!([restored["versions"], restored["graceUntilMs"]]), json!([20, null]));
-    assert_eq!(column(&node, "config/a", "version").len(), 6);
-
-    cli(&node, "history enable --prefix config/ --versions 2 --yes").done();
+    cli(&node, &format!("{lower} --yes")).done();
     eventually("the limit applies", || async { column(&node, "config/a", "version").len() == 2 })
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_command_does_not_end_a_grace_period_unasked() {
+    let node = node_with_history().await;
+    put_versions(&node, "config/a", 5);
+    let delayed = json!({ "prefix": "config/", "versions": 2, "graceSeconds": 3_600 });
+    let request = reqwest::Client::new().post(node.url("/api/v1/history/enable"));
+    let response = request.header("content-type", "application/json").body(delayed.to_string());
+    response.send().await.expect("a response").error_for_status().expect("a valid policy");
+
+    let error = cli(&node, "history enable --prefix config/ --versions 2").failed(2);
+    assert!(error.contains("delete 3 past versions"), "{error}");
+
+    cli(&node, "history enable --prefix config/ --versions 20").done();
+    assert_eq!(column(&node, "config/a", "version").len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,8 +87,9 @@ async fn released_history_commands_work_at_cluster_version_6() {
     run("history enable --prefix config/").done();
     put_versions(&node, "config/a", 2);
 
-    let warned = warning(&node, "history enable --prefix config/ --versions 5");
-    assert!(warned.contains("an unknown number of past versions"), "{warned}");
+    let lower = "history enable --prefix config/ --versions 5";
+    assert!(run(lower).failed(2).contains("an unknown number of past versions"));
+    run(&format!("{lower} --yes")).done();
     assert_eq!(policy(&node)["versions"], 5);
 
     assert!(run("history purge --prefix config/ --yes").failed(1).contains("cluster version 7"));

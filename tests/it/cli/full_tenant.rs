@@ -148,12 +148,12 @@ impl<'a> Tenant<'a> {
 }
 
 /// Returns the first command between backticks that begins with `start`.
-pub(super) fn advised_command<'a>(message: &'a str, start: &str) -> Option<&'a str> {
+fn advised_command<'a>(message: &'a str, start: &str) -> Option<&'a str> {
     message.split('`').skip(1).step_by(2).find(|command| command.starts_with(start))
 }
 
 /// Runs a `kvstore` command line in a shell, as a user who pastes it does.
-pub(super) fn shell(node: &TestNode, command: &str) -> Ended {
+fn shell(node: &TestNode, command: &str) -> Ended {
     let script = format!("kvstore() {{ '{PROGRAM}' \"$@\"; }}; {command}");
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &script]).env_clear().env("KVSTORE_TIMEOUT", CLI_TIMEOUT);
@@ -233,4 +233,40 @@ async fn undo_works_but_cannot_grow_a_tenant_on_one_shard() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_works_but_cannot_grow_a_tenant_on_four_shards() {
     undo(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_names_the_tenants_that_it_would_block_and_they_can_shrink_a_value() {
+    let node = TestNode::start().await;
+    let run = |line: &str| cli(&node, line);
+    let put = |key: &str, bytes: usize| run(&format!("put {key} {}", "7".repeat(bytes)));
+    run("quota set --pattern t/*/ --max-bytes 10000").done();
+    put("t/large/config/a", 5_500).done();
+    put("t/small/config/a", 4_000).done();
+    put("t/mixed/config/a", 100).done();
+    put("t/mixed/data/a", 8_000).done();
+
+    for (scope, tenants) in [
+        ("--all", 2),
+        ("--prefix t/small/", 0),
+        ("--prefix t/mixed/config/", 0),
+        ("--prefix t/mixed/data/", 1),
+        ("--pattern t/*/config/", 1),
+        ("--prefix other/", 0),
+    ] {
+        let preview = run(&format!("history enable {scope} --dry-run -o json")).json();
+        assert_eq!(preview["blockedTenants"], tenants, "{scope}");
+    }
+
+    let enable = "history enable --pattern t/*/config/";
+    let error = run(enable).failed(2);
+    assert!(error.contains("1 tenant: \"t/large/\"") && error.contains("--yes"), "{error}");
+    assert_eq!(run("history list -o json").done(), "");
+
+    run(&format!("{enable} --yes")).done();
+    assert!(put("t/large/config/a", 5_500).failed(1).contains("QUOTA"));
+    put("t/large/config/a", 5_400).done();
+    put("t/small/config/b", 1).done();
+    put("t/mixed/config/b", 1).done();
+    run(enable).done();
 }

@@ -105,7 +105,7 @@ async fn lower_limits_and_purges_show_their_effect_and_ask() {
         assert_eq!(state(), before, "{line}");
 
         let (code, shown) = said(client_on_terminal(&node, line), "y\n");
-        assert!(code == Some(0) && !shown.contains("apply until"), "{shown}");
+        assert_eq!(code, Some(0), "{shown}");
         eventually(line, || async { state() != before }).await;
     }
 }

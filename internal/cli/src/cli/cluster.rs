@@ -61,11 +61,14 @@ pub(super) enum NodeCommand {
     /// Move all leaders off a node for maintenance; its data stays
     ///
     /// The node keeps its replicas and serves requests, and is not replaced automatically however
-    /// long it is down. `kvstore node list` shows when its leaders have left. Warns if stopping the
+    /// long it is down. `kvstore node list` shows when its leaders have left. Fails if stopping the
     /// node would leave a shard or the meta group without a quorum.
     Cordon {
         /// Id of the node
         id: String,
+        /// Cordon the node even if stopping it would cause an outage
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         look: InspectArgs,
     },
@@ -131,7 +134,7 @@ impl NodeCommand {
                 look.form.done(output, &said, &json!({ "node": id }))?;
                 pending_split::announce(&client, None, output).await
             }
-            Self::Cordon { id, look } => cordon::run(&id, &look, output).await,
+            Self::Cordon { id, force, look } => cordon::run(&id, force, &look, output).await,
             Self::Uncordon { id, look } => {
                 let mut request = UncordonNodeRequest::default();
                 request.id.clone_from(&id);

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::args::OutputArgs;
 use super::error::{Error, Result};
-use super::output::{Output, count, is_confirmed, print_message};
+use super::output::{Output, count, is_confirmed};
 use crate::net::{Client, Failure};
 use crate::proto::v1::ScanRequest;
 
@@ -28,15 +28,6 @@ pub(super) struct ConfirmationArgs {
     /// Do not ask for confirmation
     #[arg(long, short, conflicts_with = "dry_run")]
     pub(super) yes: bool,
-}
-
-/// Why a command proceeds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Consent {
-    /// The user has answered yes, or has passed `--yes`.
-    Given,
-    /// There is no terminal, so the command has only printed a warning.
-    Assumed,
 }
 
 impl ConfirmationArgs {
@@ -60,16 +51,17 @@ impl ConfirmationArgs {
         }
         Err(Error::Failed("nothing was changed".to_owned()))
     }
+}
 
-    /// Like [`Self::confirm`], for a command that a release ran unasked. Scripts must keep working,
-    /// so it only warns if the question could not be seen or answered.
-    pub(super) fn confirm_or_warn(&self, action: &str) -> Result<Consent> {
-        if self.yes || (io::stdin().is_terminal() && io::stderr().is_terminal()) {
-            return self.confirm(action).map(|()| Consent::Given);
-        }
-        print_message(&format!("warning: this will {action}; --yes omits this warning"));
-        Ok(Consent::Assumed)
-    }
+/// Returns a client whose change fails unless its entry still has `revision`, or is still absent if
+/// that is `None`. A preview and its confirmation are valid only for the state that was read.
+pub(super) fn if_unchanged(client: &Client, revision: Option<u64>) -> Result<Client> {
+    Ok(match revision {
+        None => client.with_header("if-none-match", "*")?,
+        // A node of release 0.7.0 reports no revision.
+        Some(0) => client.clone(),
+        Some(revision) => client.with_header("if-match", &format!("\"{revision}\""))?,
+    })
 }
 
 /// Prints the result of a dry run, as a sentence or as the JSON `object`.
@@ -84,7 +76,7 @@ pub(super) fn print_dry_run(
 }
 
 /// True if a preview has failed only because a shard did not respond. A command that does not need
-/// that shard proceeds without the preview.
+/// that shard can still be confirmed without the preview.
 pub(super) fn is_outage(failure: &Failure) -> bool {
     matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded) && !failure.is_unconnected()
 }

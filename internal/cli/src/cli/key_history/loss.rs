@@ -16,8 +16,6 @@ struct VersionCounts {
 /// The past versions that a command would delete.
 pub(super) struct VersionLoss {
     preview: Preview<VersionCounts>,
-    /// False below cluster version 7, which has neither counts nor grace periods.
-    pub(super) is_supported: bool,
 }
 
 impl VersionLoss {
@@ -35,16 +33,18 @@ impl VersionLoss {
         });
 
         match preview.await {
-            Ok(preview) => Ok(Self { preview, is_supported: true }),
-            Err(failure) if failure.is_unsupported() => {
-                Ok(Self { preview: Preview::default(), is_supported: false })
-            }
-            // Lower limits need no running shard, so an outage only makes the loss unknown.
-            Err(failure) if is_outage(&failure) => {
-                Ok(Self { preview: Preview::default(), is_supported: true })
+            Ok(preview) => Ok(Self { preview }),
+            // Lower limits need neither a running shard nor cluster version 7, which counting needs.
+            Err(failure) if failure.is_unsupported() || is_outage(&failure) => {
+                Ok(Self { preview: Preview::default() })
             }
             Err(failure) => Err(failure.into()),
         }
+    }
+
+    /// True if the command is known to delete no version.
+    pub(super) const fn is_empty(&self) -> bool {
+        self.preview.is_complete && self.preview.found.versions == 0
     }
 
     /// Formats the number of versions.

@@ -1,5 +1,6 @@
 //! `history`, `rollback`, `get --version` and `--at`: the past versions of keys.
 
+mod blocked;
 mod coverage;
 mod difference;
 mod enable;

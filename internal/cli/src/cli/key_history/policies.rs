@@ -8,7 +8,7 @@ use super::scope;
 use super::times::period;
 use crate::backup::points::format_time;
 use crate::cli::admin::{InspectArgs, row};
-use crate::cli::confirmation::{ConfirmationArgs, print_dry_run};
+use crate::cli::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
 use crate::cli::error::Result;
 use crate::cli::output::{Output, size, visible};
 use crate::proto::v1::{DisableHistoryRequest, HistoryPolicy, ListHistoryPoliciesRequest};
@@ -58,11 +58,11 @@ pub(in crate::cli) struct Disable {
 
 impl Disable {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let client = self.common.connection.client();
+        let mut client = self.common.connection.client();
         if !self.confirmation.yes {
-            if self.coverage.find_policy(&client).await?.is_none() {
+            let Some(policy) = self.coverage.find_policy(&client).await? else {
                 return self.report(false, output);
-            }
+            };
 
             let loss = VersionLoss::count(&client, self.coverage.count_request()).await?;
             let scope = scope(self.coverage.text());
@@ -72,6 +72,7 @@ impl Disable {
                 return print_dry_run(&action, loss.to_json(), &self.common.form, output);
             }
             self.confirmation.confirm(&action)?;
+            client = if_unchanged(&client, Some(policy.revision))?;
         }
 
         let mut request = DisableHistoryRequest::default();

@@ -119,7 +119,10 @@ fn full_of_history() -> Shard {
 
 #[test]
 fn full_tenant_may_shrink_a_value_from_version_8() {
-    let put = |bytes| set("a/1", &"7".repeat(bytes));
+    let put = |bytes: usize| {
+        let value = Value::Raw(vec![0; bytes].into());
+        Command::from(Change::Put { key: key("a/1"), value, ttl: None, if_version: None })
+    };
     for write in [put as fn(usize) -> Command, |bytes| txn(&[("a/1", Some(bytes))])] {
         let shard = full_of_history();
         assert!(!shard.accepts(write(999)), "cluster version 7");
