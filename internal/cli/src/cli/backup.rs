@@ -438,7 +438,7 @@ impl Prune {
             count(plan.removed_points, "restore point", "restore points"),
             count(plan.summary.kept.len() as u64, "backup", "backups")
         );
-        self.confirmation.confirm_or_warn(&action).map(drop)
+        self.confirmation.confirm(&action)
     }
 
     async fn run(self, output: &mut Output) -> Result<()> {

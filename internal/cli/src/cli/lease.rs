@@ -155,9 +155,7 @@ async fn confirm_revocation(
     let leases = preview.amount(preview.found, "lease", "leases");
     let whose =
         if owner.is_empty() { "without an owner".to_owned() } else { format!("of {owner:?}") };
-    options
-        .confirm_or_warn(&format!("revoke {leases} {whose}, and delete the attached keys"))
-        .map(drop)
+    options.confirm(&format!("revoke {leases} {whose}, and delete the attached keys"))
 }
 
 /// Revokes or only counts the leases of `owner`, and adds each page's number to `leases`.

@@ -188,7 +188,7 @@ impl Set {
         };
 
         if let Some(action) = preview.action(notation) {
-            self.confirmation.confirm_or_warn(&action)?;
+            self.confirmation.confirm(&action)?;
         } else if !preview.is_complete {
             print_message(
                 "warning: cannot check in time whether existing data has reached the limit",

@@ -398,7 +398,7 @@ impl Restore {
             "overwrite any of {keys} under {} that the backup has",
             notation.quoted_key(to)
         );
-        self.confirmation.confirm_or_warn(&action).map(drop)
+        self.confirmation.confirm(&action)
     }
 
     fn list_changes(

@@ -9,14 +9,14 @@ use super::KeepArgs;
 use super::retention::RetentionLoss;
 use crate::backup::continuous_status;
 use crate::cli::args::{Connection, OutputArgs, seconds, ttl};
-use crate::cli::confirmation::{ConfirmationArgs, print_dry_run};
+use crate::cli::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{Output, age, print_message};
 use crate::cluster;
 use crate::net::Client;
 use crate::proto::admin::{
-    BackupSchedule, ContinuousBackup, GetClusterSettingsRequest, ListBackupsRequest, RunningBackup,
-    SetContinuousBackupRequest, StartBackupRequest,
+    BackupSchedule, ContinuousBackup, GetClusterSettingsResponse, ListBackupsRequest,
+    RunningBackup, SetContinuousBackupRequest, StartBackupRequest, UpdateClusterSettingsResponse,
 };
 
 /// The default interval between restore points, in seconds.
@@ -63,10 +63,11 @@ pub(in crate::cli) struct Schedule {
 impl Schedule {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.connection.client();
+        let current = client.get_cluster_settings_message::<GetClusterSettingsResponse>().await?;
         let continuous = self.continuous_change(&client).await?;
 
-        let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
-        let mut schedule = settings.unwrap_or_default().backups.unwrap_or_default();
+        let mut writer = if_unchanged(&client, Some(current.revision))?;
+        let mut schedule = current.settings.unwrap_or_default().backups.unwrap_or_default();
         let changed = self.every.map(|every_seconds| {
             let KeepArgs { last, hourly, daily, weekly } = self.keep;
             BackupSchedule {
@@ -89,17 +90,18 @@ impl Schedule {
                 return print_dry_run(&action, loss.to_json(), &self.form, output);
             }
             if let Some(action) = loss.action() {
-                self.confirmation.confirm_or_warn(&action)?;
+                self.confirmation.confirm(&action)?;
             }
         }
 
         if let Some(changed) = changed {
-            let settings = client.schedule_backups(changed).await?.settings;
-            schedule = settings.unwrap_or_default().backups.unwrap_or_default();
+            let updated: UpdateClusterSettingsResponse = writer.schedule_backups(changed).await?;
+            writer = if_unchanged(&client, Some(updated.revision))?;
+            schedule = updated.settings.unwrap_or_default().backups.unwrap_or_default();
         }
 
         if let Some(request) = continuous
-            && let Err(failure) = client.set_continuous_backup(request).await
+            && let Err(failure) = writer.set_continuous_backup(request).await
         {
             if self.every.is_some() {
                 print_message("the schedule was changed, but continuous backup was not");
