@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use super::upgrade::{PREVIOUS, at_version, swap_binary, upgrade_test};
+use super::upgrade::{at_version, swap_binary, upgrade_test};
 use crate::WAIT_TIMEOUT;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::POLL_INTERVAL;
@@ -90,11 +90,11 @@ async fn doctor_until(cluster: &Cluster, is_expected: impl Fn(&str) -> bool) -> 
     }
 }
 
-/// Release 0.6.0 authenticates with the whole first line, even if that is a comment.
+/// At cluster version 6, nodes accept the whole first line as the secret, even if that is a comment.
 async fn comment_in_the_secret_file_does_not_split_an_upgrade(older: PathBuf) {
     let _turn = TURN.lock().await;
     let comment = "\u{feff}# production";
-    let mut cluster = Cluster::start(&at_version(older, PREVIOUS).whole()).await;
+    let mut cluster = Cluster::start(&at_version(older, "6").whole()).await;
     restart_all(&mut cluster, &[comment, OLD]).await;
 
     for node in 0..3 {

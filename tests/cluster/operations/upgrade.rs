@@ -212,6 +212,30 @@ async fn new_features_are_enabled_after_the_last_node_is_upgraded(older: PathBuf
 }
 upgrade_test!(new_features_are_enabled_after_the_last_node_is_upgraded);
 
+/// A node of the previous release would reject the write while applying it, and so diverge.
+async fn full_tenant_may_shrink_a_value_only_after_the_upgrade(older: PathBuf) {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&at_version(older, "7").whole()).await;
+    let (large, small) = ("7".repeat(600), "7".repeat(100));
+    cluster.kvstore_until_ok(&["history", "enable", "--prefix=t/"]).await;
+    cluster.kvstore_until_ok(&["quota", "set", "--prefix=t/", "--max-bytes=1000"]).await;
+    cluster.done(&["put", "t/a", &large]).await;
+
+    let shrink = ["put", "t/a", &small];
+    for node in 0..3 {
+        swap_binary(&mut cluster, node, None).await;
+        let name = cluster.nodes[node].name.clone();
+        cluster.kvstore_until_ok(&["shard", "move-leader", "0", &name]).await;
+        let error = cluster.kvstore(&shrink).await.expect_err("the cluster has version 7");
+        assert!(error.contains("QUOTA"), "{error}");
+    }
+
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
+    cluster.kvstore_until_ok(&shrink).await;
+    cluster.done(&["cluster", "check"]).await;
+}
+upgrade_test!(full_tenant_may_shrink_a_value_only_after_the_upgrade);
+
 /// Key groups give a new cluster version 3 before its members have reported their releases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
