@@ -191,6 +191,12 @@ test("a cordon moves a node's leaders but not its replicas", async () => {
     await eventually(async () => (await listShards()).every(({ leader }) => leader !== id));
     assert.equal((await replicasOn(id)).length, replicas);
 
+    const partner = (await replicasOn(id))[0]?.replicas.find((other) => other !== id);
+    await button(page, `Cordon ${partner}`).click();
+    await button(page, "Cordon").click();
+    await page.getByText(`without a quorum, because ${id} is cordoned`).waitFor();
+    await button(page, "Cancel").click();
+
     await button(page, `Uncordon ${id}`).click();
     await button(page, "Uncordon").click();
     await button(page, `Cordon ${id}`).waitFor();

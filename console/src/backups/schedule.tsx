@@ -2,9 +2,14 @@
 
 import { useState } from "preact/hooks";
 
-import type { BackupSchedule, ListBackupsResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import type {
+  GetClusterSettingsResponse,
+  ListBackupsResponse,
+} from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
+import { ifUnchanged } from "../conditions.js";
 import { type Loaded, useLoaded } from "../load.js";
+import { WithSettings } from "../settings.js";
 import { count, listed, seconds, several, spanArgument } from "../text.js";
 import { CliHint, ConfirmDialog, Field, Notice, toast } from "../ui/index.js";
 import { prunedBackups, type Retention } from "./pruning.js";
@@ -49,16 +54,24 @@ function describePruning(
     : `The next one deletes up to ${count(pruned)} of the ${stored}.`;
 }
 
-export function ScheduleDialog({
-  schedule,
-  continuous,
-  onClose,
-}: {
-  schedule: BackupSchedule | undefined;
-  /** True if continuous backup is enabled. */
-  continuous: boolean;
-  onClose: () => void;
-}) {
+const TITLE = "Backup schedule";
+
+export function ScheduleDialog({ onClose }: { onClose(): void }) {
+  return (
+    <WithSettings title={TITLE} onClose={onClose}>
+      {(current) => <ScheduleForm current={current} onClose={onClose} />}
+    </WithSettings>
+  );
+}
+
+interface FormProps {
+  readonly current: GetClusterSettingsResponse;
+  onClose(): void;
+}
+
+function ScheduleForm({ current, onClose }: FormProps) {
+  const schedule = current.settings?.backups;
+  const continuous = current.continuousBackup !== undefined;
   const [enabled, setEnabled] = useState(true);
   const [every, setEvery] = useState(schedule ? spanArgument(schedule.everySeconds) : "1d");
   const [texts, setTexts] = useState(
@@ -84,13 +97,14 @@ export function ScheduleDialog({
 
   const save = async (): Promise<void> => {
     const backups = enabled ? { everySeconds, ...rules } : { everySeconds: 0 };
-    await admin.updateClusterSettings({ backups }, { timeoutMs: TIMEOUT_MS });
+    const headers = ifUnchanged(current.revision);
+    await admin.updateClusterSettings({ backups }, { timeoutMs: TIMEOUT_MS, headers });
     toast(enabled ? "Schedule saved" : "Schedule removed");
   };
 
   return (
     <ConfirmDialog
-      title="Backup schedule"
+      title={TITLE}
       confirm={enabled ? "Save schedule" : "Remove schedule"}
       danger={!enabled}
       disabled={!valid || (enabled && retention(rules) !== "" && stored.loading)}

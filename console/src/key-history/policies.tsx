@@ -5,6 +5,7 @@ import { useState } from "preact/hooks";
 import type { HistoryPolicy } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { historyService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
+import { ifUnchanged } from "../conditions.js";
 import { literalPrefix } from "../pattern.js";
 import { address } from "../route.js";
 import { bytes, exactTimestamp, span, timestamp, visibleKey } from "../text.js";
@@ -133,6 +134,7 @@ function DisableDialog({ policy, catalog, onClose }: DisableProps) {
   const disable = async (): Promise<void> => {
     const { disabled } = await historyService.disableHistory(policyId(policy), {
       timeoutMs: TIMEOUT_MS,
+      headers: ifUnchanged(policy.revision),
     });
     toast(disabled ? "History disabled" : "The policy had already been removed");
   };

@@ -5,11 +5,13 @@ import { useState } from "preact/hooks";
 import type { HistoryPolicy } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { historyService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
+import { ifUnchanged } from "../conditions.js";
 import { delimiterProblem, patternProblem } from "../pattern.js";
-import { quoted, seconds, spanArgument, timestamp, visible } from "../text.js";
+import { quoted, seconds, spanArgument, timestamp } from "../text.js";
 import { CliHint, ConfirmDialog, Notice, toast } from "../ui/index.js";
 import { Input } from "../ui/input.js";
 import { AllKeysChoice, KeysChoice } from "../ui/keys-choice.js";
+import { BlockedTenants, useBlockedTenants } from "./blocked.js";
 import { type Catalog, PREVIEWS_VERSION } from "./coverage.js";
 import { Loss, useLoss } from "./loss.js";
 import { conflicts, policyId, policyName, policyOption } from "./policy.js";
@@ -62,16 +64,16 @@ export function PolicyDialog({ policy, catalog, onClose }: PolicyProps) {
     (versions < policy.versions || keepSeconds < policy.keepSeconds || graceUntilMs !== undefined);
   const request = { ...policyId(keys), versions, keepSeconds };
   const loss = useLoss(catalog, lowered && request);
+  const blocked = useBlockedTenants(
+    valid && !policy && { ...policyId(keys), delimiter: keys.delimiter },
+  );
 
   const save = async (): Promise<void> => {
-    const { created, warning } = await historyService.enableHistory(
+    const { created } = await historyService.enableHistory(
       { ...request, delimiter: keys.delimiter },
-      { timeoutMs: TIMEOUT_MS },
+      { timeoutMs: TIMEOUT_MS, headers: ifUnchanged(policy?.revision) },
     );
     toast(created ? "History enabled" : "Limits changed");
-    if (warning) {
-      toast(visible(warning), "warn");
-    }
   };
   const command = [
     `history enable ${policyOption(keys)}`,
@@ -82,8 +84,8 @@ export function PolicyDialog({ policy, catalog, onClose }: PolicyProps) {
     <ConfirmDialog
       title={policy ? `Limits for ${policyName(policy)}` : "Enable history"}
       confirm={policy ? "Save" : "Enable"}
-      danger={lowered}
-      disabled={!valid || loss.pending}
+      danger={lowered || Boolean(blocked.value?.count)}
+      disabled={!valid || loss.pending || blocked.pending}
       action={save}
       onClose={onClose}
     >
@@ -132,6 +134,7 @@ export function PolicyDialog({ policy, catalog, onClose }: PolicyProps) {
         </Notice>
       )}
       <Loss {...loss} />
+      <BlockedTenants {...blocked} />
       {valid && <CliHint command={command.filter(Boolean).join(" ")} />}
     </ConfirmDialog>
   );

@@ -5,9 +5,10 @@ import { useState } from "preact/hooks";
 import type { Quota } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { usageService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
+import { ifUnchanged } from "../conditions.js";
 import { keyText, nativeKey } from "../notation.js";
 import { delimiterProblem, patternProblem } from "../pattern.js";
-import { quoted, visible } from "../text.js";
+import { quoted } from "../text.js";
 import { CliHint, ConfirmDialog, Notice, toast } from "../ui/index.js";
 import { Input } from "../ui/input.js";
 import { AllKeysChoice, KeysChoice } from "../ui/keys-choice.js";
@@ -28,11 +29,14 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
   const [all, setAll] = useState(quota !== undefined);
   const [size, setSize] = useState(quota?.maxBytes === undefined ? "" : sizeText(quota.maxBytes));
   const [keys, setKeys] = useState(String(quota?.maxKeys ?? ""));
+  // The list is fixed, because a later poll would hide another administrator's change from the server.
+  const [known] = useState(quotas);
 
   const id = byPattern ? { pattern: nativeKey(text) } : { prefix: nativeKey(text) };
   const everything = !byPattern && text === "";
   const chosen = !everything || all;
-  const exists = chosen && quotas.some((other) => quotaOption(idOf(other)) === quotaOption(id));
+  const existing = known.find((other) => quotaOption(idOf(other)) === quotaOption(id));
+  const exists = chosen && existing !== undefined;
   const badDelimiter = byPattern && delimiterProblem(delimiter);
   const badPattern = byPattern && !badDelimiter && patternProblem(nativeKey(text), delimiter);
 
@@ -49,11 +53,9 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
 
   const save = async (): Promise<void> => {
     const request = { ...id, delimiter: byPattern ? delimiter : "", maxBytes, maxKeys };
-    const { created, warning } = await usageService.setQuota(request, { timeoutMs: TIMEOUT_MS });
+    const headers = ifUnchanged(existing && (quota ?? existing).revision);
+    const { created } = await usageService.setQuota(request, { timeoutMs: TIMEOUT_MS, headers });
     toast(created ? "Quota created" : "Limits changed");
-    if (warning) {
-      toast(visible(warning), "warn");
-    }
   };
   const command = [
     `quota set ${quotaOption(id)}`,
@@ -118,7 +120,10 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
 
 export function DeleteQuotaDialog({ quota, onClose }: { quota: Quota; onClose(): void }) {
   const remove = async (): Promise<void> => {
-    const { deleted } = await usageService.deleteQuota(idOf(quota), { timeoutMs: TIMEOUT_MS });
+    const { deleted } = await usageService.deleteQuota(idOf(quota), {
+      timeoutMs: TIMEOUT_MS,
+      headers: ifUnchanged(quota.revision),
+    });
     toast(deleted ? "Quota deleted" : "The quota had already been deleted");
   };
   return (

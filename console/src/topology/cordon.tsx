@@ -38,7 +38,7 @@ export function CordonButton({ node, session, cluster, view, small }: CordonProp
         >
           <p>
             {action === "Cordon"
-              ? `${id} transfers its leaderships, but keeps its replicas and serves requests. Until you uncordon it, it is not replaced automatically, however long it is down.`
+              ? `${id} transfers its leaderships, but keeps its replicas and serves requests. Until you uncordon it, it is not replaced automatically, however long it is down. The cordon fails if stopping ${id} would leave a shard without a quorum.`
               : `${id} can lead shards again, and automatic replacement applies to it again.`}
           </p>
           <CliHint command={`node ${action.toLowerCase()}`} argument={id} />

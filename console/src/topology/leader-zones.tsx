@@ -3,7 +3,10 @@
 import { Crown } from "lucide";
 import { useState } from "preact/hooks";
 
+import type { GetClusterSettingsResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
+import { ifUnchanged } from "../conditions.js";
+import { WithSettings } from "../settings.js";
 import { Badge, Button, CliHint, ConfirmDialog, Field, toast } from "../ui/index.js";
 import { CALL, type ClusterProps } from "./parts.js";
 import { zonesOf } from "./placement.js";
@@ -27,6 +30,7 @@ export function LeaderZoneBadge({ zone, ...props }: ClusterProps & { zone: strin
 
 export function LeaderZonesButton(props: ClusterProps) {
   const [open, setOpen] = useState(false);
+  const close = (): void => setOpen(false);
   const named = zonesOf(props.cluster.nodes).flatMap(([zone]) => (zone ? [zone] : []));
   if (!props.session.admin || (named.length < 2 && leaderZones(props).length === 0)) {
     return null;
@@ -36,22 +40,35 @@ export function LeaderZonesButton(props: ClusterProps) {
       <Button icon={Crown} onClick={() => setOpen(true)}>
         Leader zones
       </Button>
-      {open && <LeaderZonesDialog {...props} known={named} onClose={() => setOpen(false)} />}
+      {open && (
+        <WithSettings title="Leader zones" onClose={close}>
+          {(current) => (
+            <LeaderZonesDialog {...props} current={current} known={named} onClose={close} />
+          )}
+        </WithSettings>
+      )}
     </>
   );
 }
 
-type DialogProps = ClusterProps & { readonly known: readonly string[]; onClose(): void };
+type DialogProps = ClusterProps & {
+  readonly current: GetClusterSettingsResponse;
+  readonly known: readonly string[];
+  onClose(): void;
+};
 
-function LeaderZonesDialog({ known, onClose, ...props }: DialogProps) {
+function LeaderZonesDialog({ current, known, onClose, ...props }: DialogProps) {
   // The server rejects a zone that no longer has a node.
-  const [zones, setZones] = useState(() => leaderZones(props).filter((it) => known.includes(it)));
+  const [zones, setZones] = useState(() =>
+    (current.settings?.leaderZones?.zones ?? []).filter((it) => known.includes(it)),
+  );
   const choose = (position: number, zone: string): void => {
     const later = zones.slice(position).filter((it) => it !== zone);
     setZones([...zones.slice(0, position), ...(zone ? [zone, ...later] : [])]);
   };
   const apply = async (): Promise<void> => {
-    await admin.updateClusterSettings({ leaderZones: { zones } }, CALL);
+    const headers = ifUnchanged(current.revision);
+    await admin.updateClusterSettings({ leaderZones: { zones } }, { ...CALL, headers });
     toast(zones[0] ? `Leaders are moving to ${zones[0]}` : "Leaders are spreading over all zones");
     props.view.again();
   };
