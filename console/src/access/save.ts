@@ -5,6 +5,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 
 import type { Change } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin, errorOf } from "../api.js";
+import { ifUnchanged } from "../conditions.js";
 import { type RoleFields, roleUpdate, type UserFields, userUpdate } from "./model.js";
 
 /** A node waits up to three seconds for the other nodes to confirm a change. */
@@ -32,9 +33,8 @@ function lookUp<T extends { name: string }>(entries: T[], name: string, expected
 }
 
 /** Returns the options of a call that fails if `entry` has changed or, without one, if it exists. */
-function ifUnchanged(entry: { changed?: Change | undefined } | undefined) {
-  const headers = entry ? { "if-match": `"${entry.changed?.atMs}"` } : { "if-none-match": "*" };
-  return { ...CALL, headers };
+function conditional(entry: { changed?: Change | undefined } | undefined) {
+  return { ...CALL, headers: ifUnchanged(entry && (entry.changed?.atMs ?? 0n)) };
 }
 
 /** Repeats a read-modify-write cycle whose precondition failed. */
@@ -56,7 +56,7 @@ export function saveRole(base: RoleFields | undefined, edited: RoleFields) {
     const { roles } = await admin.getAccess({}, CALL);
     const current = lookUp(roles, edited.name, base !== undefined);
     const update = roleUpdate(base ?? BLANK_ROLE, edited, current ?? BLANK_ROLE);
-    return admin.setRole(update, ifUnchanged(current));
+    return admin.setRole(update, conditional(current));
   });
 }
 
@@ -70,6 +70,6 @@ export function saveUser(
     const { users } = await admin.getAccess({}, CALL);
     const current = lookUp(users, edited.name, base !== undefined);
     const update = userUpdate(base ?? BLANK_USER, edited, current ?? BLANK_USER);
-    return admin.setUser({ ...update, ...flags }, ifUnchanged(current));
+    return admin.setUser({ ...update, ...flags }, conditional(current));
   });
 }

@@ -1,9 +1,14 @@
 // Enables, changes and disables continuous backup.
 
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 
-import type { ContinuousBackup, RestorableWindow } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import type {
+  GetClusterSettingsResponse,
+  RestorableWindow,
+} from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin, maintenance } from "../api.js";
+import { ifUnchanged } from "../conditions.js";
+import { WithSettings } from "../settings.js";
 import { seconds, several, span, spanArgument } from "../text.js";
 import { CliHint, ConfirmDialog, Field, Notice, toast } from "../ui/index.js";
 import { prunedPoints } from "./pruning.js";
@@ -18,22 +23,25 @@ const SCHEDULE_SECONDS = 6 * 3_600;
 const CALL = { timeoutMs: 60_000 };
 
 interface DialogProps {
-  readonly settings: ContinuousBackup | undefined;
   readonly windows: readonly RestorableWindow[];
-  /** True if there is a backup schedule, which continuous backup needs. */
-  readonly scheduled: boolean;
   readonly onClose: () => void;
 }
 
-/** Rereads the schedule first, because another administrator may have set one since the last poll. */
-async function ensureSchedule(): Promise<void> {
-  const { schedule } = await admin.listBackups({ limit: 1 }, CALL);
-  if (!schedule) {
-    await admin.updateClusterSettings({ backups: { everySeconds: SCHEDULE_SECONDS } }, CALL);
-  }
+export function ContinuousDialog(props: DialogProps) {
+  return (
+    <WithSettings title="Continuous backup" onClose={props.onClose}>
+      {(current) => <ContinuousForm {...props} current={current} />}
+    </WithSettings>
+  );
 }
 
-export function ContinuousDialog({ settings, windows, scheduled, onClose }: DialogProps) {
+type FormProps = DialogProps & { readonly current: GetClusterSettingsResponse };
+
+function ContinuousForm({ current, windows, onClose }: FormProps) {
+  const settings = current.continuousBackup;
+  const scheduled = current.settings?.backups !== undefined;
+  // Creating the schedule changes the revision, which a retry of the second step must use.
+  const revision = useRef(current.revision);
   const [enabled, setEnabled] = useState(true);
   const [keep, setKeep] = useState(settings ? spanArgument(settings.retentionSeconds) : "7d");
   const [every, setEvery] = useState(settings ? spanArgument(settings.intervalSeconds) : "10s");
@@ -56,11 +64,13 @@ export function ContinuousDialog({ settings, windows, scheduled, onClose }: Dial
   ];
 
   const save = async (): Promise<void> => {
+    const call = () => ({ ...CALL, headers: ifUnchanged(revision.current) });
     if (enabled && !scheduled) {
-      await ensureSchedule();
+      const backups = { everySeconds: SCHEDULE_SECONDS };
+      revision.current = (await admin.updateClusterSettings({ backups }, call())).revision;
     }
     const request = enabled ? { settings: { retentionSeconds, intervalSeconds } } : {};
-    await maintenance.setContinuousBackup(request, CALL);
+    await maintenance.setContinuousBackup(request, call());
     toast(enabled ? "Continuous backup saved" : "Continuous backup disabled");
   };
 

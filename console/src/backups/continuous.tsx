@@ -125,9 +125,7 @@ export function ContinuousCard({
       )}
       {editing && (
         <ContinuousDialog
-          settings={settings}
           windows={windows}
-          scheduled={list.schedule !== undefined}
           onClose={() => {
             setEditing(false);
             onChange();

@@ -132,8 +132,6 @@ function AdminBackups({ route, view }: PageProps) {
       )}
       {editing && (
         <ScheduleDialog
-          schedule={list?.schedule}
-          continuous={continuous.value?.settings !== undefined}
           onClose={() => {
             setEditing(false);
             reload();
