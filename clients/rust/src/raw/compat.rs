@@ -6,6 +6,7 @@ use tonic::Code;
 
 use super::{CallPolicy, Client, Failure, admin};
 use crate::proto::admin::{ListSlowRequest, ListSlowResponse};
+use crate::proto::admin::{RestoreMetadataRequest, RestoreMetadataResponse};
 use crate::proto::{v1, working};
 
 /// Defines a method for the released request type, and one for any message with the same encoding.
@@ -40,6 +41,36 @@ impl Client {
         txn, txn_message: send_txn(TxnRequest) -> v1::TxnResponse;
         /// Deletes the keys in a range. Returns the total count that the nodes reported.
         delete_range, delete_range_message: send_delete_range(DeleteRangeRequest) -> u64;
+    }
+
+    /// Restores the users and the backup schedule. Idempotent.
+    pub fn restore_metadata(
+        &self,
+        request: RestoreMetadataRequest,
+    ) -> BoxFuture<'_, Result<RestoreMetadataResponse, Failure>> {
+        Box::pin(async move { self.restore_metadata_message(&request).await })
+    }
+
+    /// Like [`Self::restore_metadata`], with messages that were generated from the current
+    /// `admin.proto`, and so have the revocations.
+    pub async fn restore_metadata_message<Response: Message + Default>(
+        &self,
+        request: &impl Message,
+    ) -> Result<Response, Failure> {
+        transcode(&self.send_restore_metadata(transcode(request)?).await?)
+    }
+
+    fn send_restore_metadata(
+        &self,
+        request: working::admin::RestoreMetadataRequest,
+    ) -> BoxFuture<'_, Result<working::admin::RestoreMetadataResponse, Failure>> {
+        Box::pin(async move {
+            let policy = CallPolicy::slow_write(self.timeout);
+            self.call(policy, &request, |channel, request| async move {
+                admin(channel).restore_metadata(request).await
+            })
+            .await
+        })
     }
 
     /// Returns the slowest calls of the responding node. Not retried.

@@ -361,8 +361,6 @@ impl Client {
         load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, slow_write;
         /// Reopens the cluster after a restore. Idempotent.
         end_restore: admin(EndRestoreRequest) -> EndRestoreResponse, slow_write;
-        /// Restores the users and the backup schedule. Idempotent.
-        restore_metadata: admin(RestoreMetadataRequest) -> RestoreMetadataResponse, slow_write;
         /// Creates a local backup on the node. Has no deadline.
         create_backup: admin(CreateBackupRequest) -> CreateBackupResponse, unbounded;
         /// Starts a backup to the nodes' target, or returns the running backup.
