@@ -98,9 +98,10 @@ impl SavedSettings {
 
     /// Returns these settings as options of `kvstore cluster settings`.
     pub fn options(&self) -> [String; 4] {
+        let unit = if self.replace_after_seconds == 0 { "" } else { "s" };
         [
             format!("--replication-factor {}", self.replication_factor),
-            format!("--replace-after {}", self.replace_after_seconds),
+            format!("--replace-after {}{unit}", self.replace_after_seconds),
             format!("--moves {}", self.moves_max),
             format!("--upgrade-by-hand {}", self.upgrade_by_hand),
         ]

@@ -278,6 +278,22 @@ pub fn seconds(text: &str) -> Result<u32, String> {
     if text == "0" { Ok(0) } else { ttl(text).map_err(|refused| format!("{refused}; or 0")) }
 }
 
+/// Parses a period like [`ttl`], but requires a unit, because `7` is rarely meant as seven seconds.
+pub fn period(text: &str) -> Result<u32, String> {
+    match ttl(text) {
+        Ok(_) if text.ends_with(|last: char| last.is_ascii_digit()) => {
+            Err(format!("the period needs a unit: {text}s, {text}m, {text}h or {text}d"))
+        }
+        Ok(seconds) => Ok(seconds),
+        Err(_) => Err("expected a period above 0, such as 90s, 15m, 12h or 7d".to_owned()),
+    }
+}
+
+/// Parses a period like [`period`], but also accepts 0.
+pub fn period_or_zero(text: &str) -> Result<u32, String> {
+    if text == "0" { Ok(0) } else { period(text).map_err(|why| format!("{why}; or 0")) }
+}
+
 /// Parses a decimal lease id, or one of etcdctl's 16-digit ids that cannot be mistaken for decimal.
 pub fn lease_id(text: &str) -> Result<u64, String> {
     if text.len() == 16 && text.contains(|digit: char| digit.is_ascii_alphabetic()) {
@@ -303,6 +319,15 @@ fn with_unit(text: &str, units: &[(&str, u64)], bare: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn periods_need_a_unit() {
+        assert_eq!(["7s", "7d", "0"].map(period_or_zero), [Ok(7), Ok(604_800), Ok(0)]);
+        assert!(period_or_zero("7").is_err_and(|why| why.contains("7d")));
+        for text in ["0", "0s", "", "d", "6M", "-1d", "99999999d"] {
+            period(text).expect_err(text);
+        }
+    }
 
     #[test]
     fn times_have_units_and_a_bare_number_is_seconds() {

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::admin::{InspectArgs, cluster_health, mark_estimate, pair, row};
-use super::args::seconds;
+use super::args::period_or_zero;
 use super::error::Result;
 use super::output::{Output, age, print_message, size, to_count};
 use super::{check, cordon, links, pending_split, recover, split};
@@ -358,7 +358,7 @@ pub(super) enum ClusterCommand {
         replication_factor: Option<u32>,
         /// How long a node may be down before its replicas are rebuilt on other nodes, such as 90s,
         /// 30m, 12h or 7d; 0 for never
-        #[arg(long, value_name = "TIME", value_parser = seconds)]
+        #[arg(long, value_name = "TIME", value_parser = period_or_zero)]
         replace_after: Option<u32>,
         /// Maximum concurrent replica moves in the cluster
         #[arg(long, value_name = "REPLICAS")]

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::admin::{InspectArgs, row};
-use super::args::ttl;
+use super::args::period;
 use super::error::{Error, Result};
 use super::output::{Output, print_message, visible};
 use crate::backup::points::format_time;
@@ -40,7 +40,7 @@ pub(super) struct Events {
     #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new(EventKind::ALL.map(EventKind::name)))]
     kind: Vec<String>,
     /// List only events of this recent period, such as 15m, 1h or 7d
-    #[arg(long, value_name = "DURATION", value_parser = ttl)]
+    #[arg(long, value_name = "DURATION", value_parser = period)]
     since: Option<u32>,
     /// Maximum number of events, from 1 to 1000
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(LIMIT_MAX)))]

@@ -9,7 +9,7 @@ use tonic::Code;
 
 use self::follow::follow;
 use super::admin::InspectArgs;
-use super::args::seconds;
+use super::args::period_or_zero;
 use super::confirmation::ConfirmationArgs;
 use super::error::{Error, Result};
 use super::output::{Output, print_message};
@@ -44,7 +44,7 @@ pub(super) struct SplitArgs {
     cancel: bool,
     /// Do not split automatically for this long, such as 24h or 30d. 0 removes the postponement,
     /// and restarts the waiting period
-    #[arg(long, value_name = "DURATION", value_parser = seconds, conflicts_with_all = ["shards", "key_group_segments", "key_group_delimiter", "dry_run", "yes", "cancel"])]
+    #[arg(long, value_name = "DURATION", value_parser = period_or_zero, conflicts_with_all = ["shards", "key_group_segments", "key_group_delimiter", "dry_run", "yes", "cancel"])]
     postpone: Option<u32>,
     #[command(flatten)]
     look: InspectArgs,

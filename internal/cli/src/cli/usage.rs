@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use super::error::{Error, Result};
-use super::output::{count, print_message};
+use super::output::print_message;
 use crate::backup;
 use crate::bench::{Transport, Workload};
 use crate::net::Endpoint;
@@ -61,10 +61,8 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
         }
         ["history", "enable" | "disable" | "purge"] => {
             line.reject_empty("prefix", "for every key, use --all")?;
-            line.warn_of_bare_number("keep");
         }
         ["quota", "set"] | ["etcd", "quota", "set"] => quota(&line)?,
-        ["backup", "prune"] => line.warn_of_bare_number("keep-points"),
         ["rollback"] => rollback(&line)?,
         ["config"] => config(&line)?,
         ["doctor"] => doctor(&line)?,
@@ -185,7 +183,6 @@ fn restore(line: &Invocation<'_>) -> Result<()> {
 }
 
 fn schedule(line: &Invocation<'_>) -> Result<()> {
-    line.warn_of_bare_number("continuous");
     let why = match line.values::<u32>("every").next() {
         None => "retention options can only be set together with the interval; add --every",
         Some(0) => "--every 0 removes the schedule; `kvstore backup prune` removes old backups",
@@ -306,20 +303,6 @@ impl<'a> Invocation<'a> {
         match options.iter().find(|name| self.source(name) == Some(ValueSource::CommandLine)) {
             Some(name) => Err(Error::Usage(format!("--{name} would have no effect: {why}"))),
             None => Ok(()),
-        }
-    }
-
-    /// Warns if the duration `name`, beyond which data is deleted, has no unit. `--keep 7` is rarely
-    /// meant as seconds.
-    fn warn_of_bare_number(&self, name: &str) {
-        let texts = self.id(name).and_then(|id| self.matches.get_raw(id)).into_iter().flatten();
-        for seconds in texts.filter_map(|text| text.to_str()?.parse::<u32>().ok()) {
-            if seconds > 0 {
-                print_message(&format!(
-                    "warning: --{name} {seconds} has no unit, so it means {}; add s, m, h or d",
-                    count(seconds.into(), "second", "seconds")
-                ));
-            }
         }
     }
 

@@ -8,7 +8,6 @@ use super::policies::{state, to_json};
 use super::scope;
 use super::times::period;
 use crate::cli::admin::InspectArgs;
-use crate::cli::args::ttl;
 use crate::cli::confirmation::{ConfirmationArgs, Preview, if_unchanged, print_dry_run};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{Output, print_message};
@@ -44,7 +43,7 @@ pub(in crate::cli) struct Enable {
     #[arg(long, value_name = "NUMBER")]
     versions: Option<u32>,
     /// How long to keep a replaced or deleted version, such as 12h or 90d [default: unchanged, or 90d]
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::args::period)]
     keep: Option<u32>,
     /// Do not wait until the current values are recorded; `kvstore history list` shows the state
     #[arg(long, conflicts_with = "dry_run")]
