@@ -124,6 +124,8 @@ pub struct NodeContext {
     pub access: Arc<Access>,
     /// Calls that take at least this long are logged. `None` disables slow call logging.
     pub slow: Option<Duration>,
+    /// True if the node rejects etcd snapshots, because its data is encrypted and they are not.
+    pub forbids_plaintext_backups: bool,
 }
 
 #[easy_ext::ext(NodeContextExt)]

@@ -176,7 +176,7 @@ mod tests {
     async fn pages_are_ordered_cached_and_survive_a_prune() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let url = Some(directory.path().display().to_string());
-        let settings = TargetSettings { url, key_file: None, reserve: None };
+        let settings = TargetSettings { url, key_file: None, requires_key: false, reserve: None };
         let target = settings.open().await.expect("it opens");
         let cluster = Uuid::from_u128(1);
         let manifest = BackupManifest::new((cluster, "lsm".to_owned()), 5, true, None, Vec::new());

@@ -17,6 +17,8 @@ use crate::tasks::{ErasedResult, downcast};
 pub(super) struct TargetSettings {
     pub(super) url: Option<String>,
     pub(super) key_file: Option<PathBuf>,
+    /// True if the node must not write its data to the target without a key.
+    pub(super) requires_key: bool,
     /// Protects the node's disk reserve, in case the target shares the node's volume.
     pub(super) reserve: Option<ReserveGuard>,
 }
@@ -24,6 +26,16 @@ pub(super) struct TargetSettings {
 impl TargetSettings {
     pub(super) fn key(&self) -> Result<Option<Key>> {
         self.key_file.as_deref().map(Key::read).transpose()
+    }
+
+    /// Like [`Self::open`], for writing backups or restore points.
+    pub(super) async fn open_for_writing(&self) -> Result<BackupTarget> {
+        if self.requires_key && self.url.is_some() && self.key_file.is_none() {
+            return Err(unusable(
+                "the node encrypts its data, but its backups would be plaintext; set kvstore.backup.key-file and a new kvstore.backup.url, or set kvstore.backup.allow-plaintext: true",
+            ));
+        }
+        self.open().await
     }
 
     /// Opens the target. May block, so call it within [`on_thread`].

@@ -150,6 +150,8 @@ pub struct NodeSettings {
     pub encryption_key_files: Vec<String>,
     /// `kvstore.storage.encryption.rate`, in bytes per second.
     pub encryption_rate: u64,
+    /// `kvstore.backup.allow-plaintext`.
+    pub allow_plaintext_backups: bool,
     /// `kvstore.etcd.*`.
     pub etcd: EtcdSettings,
     /// `kvstore.etcd.metrics-address`, if it is set.
@@ -173,6 +175,7 @@ impl Default for NodeSettings {
             unfit_issuers: UnfitIssuers::Auto,
             encryption_key_files: Vec::new(),
             encryption_rate: 0,
+            allow_plaintext_backups: false,
             etcd: EtcdSettings::blank(),
             etcd_metrics_address: None,
             listing: listing(HashMap::new()),

@@ -113,6 +113,12 @@ impl EtcdService {
         is_guarded: bool,
     ) -> Result<BuiltSnapshot, Status> {
         let router = self.authorize_snapshot(call)?;
+        if self.api.0.node.forbids_plaintext_backups {
+            return Err(Status::failed_precondition(
+                "this node encrypts its data, but an etcd snapshot cannot be encrypted; use `kvstore backup create` with --key-file, or set kvstore.backup.allow-plaintext: true",
+            ));
+        }
+
         let permit = Arc::clone(&self.snapshots.0).acquire_owned().await;
         let permit = Arc::new(permit.expect("the semaphore is never closed"));
         let _memory = match call.memory.account() {

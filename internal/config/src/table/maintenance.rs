@@ -27,6 +27,12 @@ pub(super) const KEYS: &[Key] = &[
         Kind::Path(false, |s, v| s.base.backup.key_file = v),
     ),
     key(
+        "kvstore.backup.allow-plaintext",
+        "false",
+        "let a node that encrypts its data write backups without kvstore.backup.key-file, and serve etcd snapshots",
+        Kind::Switch(|s, v| s.allow_plaintext_backups = v),
+    ),
+    key(
         "kvstore.backup.rate",
         "64MB",
         "rate limit for this node's reads across all backups, in bytes per second",

@@ -104,6 +104,12 @@ pub(super) fn has_keys(settings: &NodeSettings) -> bool {
     settings.encryption_key_files.iter().any(|file| file != encryption::PLAINTEXT)
 }
 
+/// True if the node encrypts its data, and the operator has not allowed plaintext copies of that data.
+pub(super) fn forbids_plaintext_backups(settings: &NodeSettings) -> bool {
+    let active = settings.encryption_key_files.first();
+    active.is_some_and(|file| file != encryption::PLAINTEXT) && !settings.allow_plaintext_backups
+}
+
 fn encrypting(keyring: Keyring, staging: Vec<PathBuf>) -> EncryptedFileSystem {
     let exemptions = Exemptions { plaintext_prefix: Some(identity::FILE), staging };
     EncryptedFileSystem::new(Arc::new(RealFileSystem), keyring, exemptions)

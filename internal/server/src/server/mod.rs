@@ -201,7 +201,7 @@ impl Server {
             storage.router.clone(),
             limits(&config),
             Arc::clone(&metrics),
-            node(&config, &storage),
+            node(settings, &storage),
             Arc::new(storage.cluster.view()),
             stopping.clone(),
         );
@@ -378,7 +378,8 @@ fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
 }
 
 /// Returns the node information that the API needs.
-fn node(config: &Config, storage: &Storage) -> NodeContext {
+fn node(settings: &NodeSettings, storage: &Storage) -> NodeContext {
+    let config = &settings.base;
     NodeContext {
         id: config.node.id.clone(),
         started: Instant::now(),
@@ -386,6 +387,7 @@ fn node(config: &Config, storage: &Storage) -> NodeContext {
         data: storage.data.clone(),
         access: storage.cluster.access(),
         slow: config.slow,
+        forbids_plaintext_backups: encryption::forbids_plaintext_backups(settings),
     }
 }
 

@@ -122,6 +122,7 @@ impl Storage {
             engine: config.storage.engine.as_str().to_owned(),
             place: config.backup.url.clone(),
             key_file: config.backup.key_file.clone(),
+            requires_key: super::encryption::forbids_plaintext_backups(settings),
         };
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let data_dir = &config.storage.data_dir;

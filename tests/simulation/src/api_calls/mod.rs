@@ -244,6 +244,7 @@ impl Bench {
             data: None,
             access: Arc::clone(&cluster.access),
             slow: None,
+            forbids_plaintext_backups: false,
         };
         let metrics = Arc::new(Metrics::new());
         let health = Arc::new(Health::new());

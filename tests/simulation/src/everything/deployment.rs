@@ -141,6 +141,7 @@ impl Deployment {
             data: None,
             access: Arc::default(),
             slow: None,
+            forbids_plaintext_backups: false,
         };
         let (limits, operate) = (RequestLimits::default(), Arc::clone(&member));
         let api =
