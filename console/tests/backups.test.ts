@@ -122,7 +122,7 @@ test("the schedule is validated, saved and removed", () =>
     await page.getByLabel("Daily").fill("-1");
     assert.ok(await button(page, "Save schedule").isDisabled());
     await page.getByLabel("Daily").fill("7");
-    await page.getByText(/deletes up to \d+ of the \d+ stored backup/).waitFor();
+    await page.getByText(/deletes up to \d+ of the \d+ scheduled backup/).waitFor();
     await assertAccessible(page);
     const command = await page.getByRole("dialog").getByText("kvstore backup schedule").innerText();
     await page.keyboard.press("Enter");

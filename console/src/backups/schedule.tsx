@@ -46,9 +46,9 @@ function describePruning(
     return loading ? "Counting the stored backups…" : "The stored backups cannot be counted now.";
   }
 
-  const own = value.backups.filter(({ otherCluster, error }) => !otherCluster && !error);
+  const own = value.backups.filter(({ otherCluster, scheduled }) => scheduled && !otherCluster);
   const pruned = prunedBackups(rules, [nextSeconds, ...own.map((each) => each.startedSeconds)]);
-  const stored = several(own.length, "stored backup");
+  const stored = several(own.length, "scheduled backup");
   return value.nextPageToken
     ? `The next one deletes up to ${count(pruned)} of the newest ${stored}, and may delete all older ones.`
     : `The next one deletes up to ${count(pruned)} of the ${stored}.`;
@@ -146,7 +146,7 @@ function ScheduleForm({ current, onClose }: FormProps) {
           {retention(rules) ? (
             <Notice tone="warn">
               Keeps {retention(rules)}. Each scheduled backup <strong>deletes the others</strong>,
-              including manual backups. {valid && describePruning(stored, rules, nextSeconds)}
+              except manual backups. {valid && describePruning(stored, rules, nextSeconds)}
             </Notice>
           ) : (
             <Notice>Without a rule, all backups are kept.</Notice>

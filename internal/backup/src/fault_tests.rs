@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::agent::IDLE_MAX;
 use super::create::create_from;
-use super::source::Source;
+use super::source::{Source, Trigger};
 use super::tests::Play;
 use super::{BackupTarget, Consistency, Progress, VerifiedBackup, list};
 use crate::injected_bugs::{self, Bug};
@@ -88,7 +88,8 @@ fn inconsistent_backup_is_stored_only_on_request() {
         let node = (0..5).find(|node| !cluster.holders(group).contains(node)).expect("two nodes");
         cluster.network.cut(node, cluster.leader(group).expect("it is led"));
         let agent = play.agents.lock()[&node].clone();
-        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true, anchor: None };
+        let source =
+            Source::Node { agent: &agent, engine: "lsm", trigger: Trigger::Regular, anchor: None };
         let target = BackupTarget::in_memory(Arc::default(), None).await.expect("it is empty");
         let create = |consistency| Box::pin(create_from(&source, &target, None, consistency, &()));
         let error = create(Consistency::Required).await.expect_err("no consistent cut");
@@ -109,7 +110,8 @@ fn checkpoints_expire_unless_their_backup_is_running() {
         let play = Play::start(Shape { founders: 1, ..shape() }, 1).await;
         sleep(SETTLE).await;
         let agent = play.agents.lock()[&0].clone();
-        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true, anchor: None };
+        let source =
+            Source::Node { agent: &agent, engine: "lsm", trigger: Trigger::Regular, anchor: None };
         let running = source.begin(0).await.expect("no faults");
         let abandoned = source.begin(0).await.expect("no faults");
 
@@ -165,7 +167,8 @@ fn backup_restarts_when_a_node_dies_during_the_transfer() {
         // The files of the last shard are not among the first concurrent transfers.
         let victim = cluster.leader(GroupId(5)).expect("it is led");
         let agent = play.agents.lock()[&((victim + 1) % 5)].clone();
-        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true, anchor: None };
+        let source =
+            Source::Node { agent: &agent, engine: "lsm", trigger: Trigger::Regular, anchor: None };
         let target = BackupTarget::in_memory(Arc::default(), None).await.expect("it is empty");
         let crash = CrashDuringTransfer { cluster, victim, warnings: Mutex::default() };
         let backup = Box::pin(create_from(&source, &target, None, Consistency::Required, &crash));

@@ -10,6 +10,7 @@
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
 //! | `scheduled` | true if the schedule started the backup; release 0.2.0 neither writes nor reads this field |
+//! | `outOfTurn` | `true` if a scheduled backup did not start at a regular time; otherwise omitted; releases before 0.8.0 ignore this field |
 //! | `users` | roles, users and tokens; omitted if they are the defaults |
 //! | `settings` | the cluster settings and the backup schedule; release 0.2.0 neither writes nor reads this field |
 //! | `keyGroups` | the key group rule of the shards; omitted if there is none |
@@ -73,6 +74,9 @@ pub struct BackupManifest {
     /// True if the schedule started the backup, or `None` if release 0.2.0 created the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) scheduled: Option<bool>,
+    /// True if the schedule started the backup, but not at one of its regular times.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) out_of_turn: bool,
     /// The cluster's roles, users and tokens, or `None` if they are the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Document>,
@@ -169,6 +173,7 @@ impl BackupManifest {
             made_ms,
             consistent,
             scheduled: None,
+            out_of_turn: false,
             users,
             settings: None,
             key_groups: None,

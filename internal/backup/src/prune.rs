@@ -54,11 +54,39 @@ pub struct Retention {
     pub backups: RetentionPolicy,
     /// The period of restore points to keep. With `None`, all are kept.
     pub points: Option<Duration>,
+    /// True for the rules of a schedule, which apply only to scheduled backups.
+    pub is_schedule: bool,
+}
+
+impl Retention {
+    pub(super) fn has_rules(self) -> bool {
+        self.backups != RetentionPolicy::default() || self.points.is_some()
+    }
+
+    /// Returns the names of the backups to retain. `backups` are those of one cluster, oldest first.
+    fn select<'a>(self, backups: &[(&'a str, &BackupManifest)]) -> BTreeSet<&'a str> {
+        let choose_among = |is_candidate: fn(&BackupManifest) -> bool| {
+            let candidates = backups.iter().filter(|(_, manifest)| is_candidate(manifest));
+            let times: Vec<_> = candidates.map(|(name, it)| (*name, it.made_ms)).collect();
+            choose(self.backups, &times)
+        };
+        if !self.is_schedule {
+            return choose_among(|_| true);
+        }
+
+        // Release 0.2.0 did not record who started a backup, so its backups count as manual.
+        let manual = backups.iter().filter(|(_, manifest)| manifest.scheduled != Some(true));
+        let mut kept: BTreeSet<_> = manual.map(|(name, _)| *name).collect();
+        kept.extend(choose_among(|it| it.scheduled == Some(true)));
+        // An extra backup must not shorten the life of a regular one.
+        kept.extend(choose_among(|it| it.scheduled == Some(true) && !it.out_of_turn));
+        kept
+    }
 }
 
 impl From<RetentionPolicy> for Retention {
     fn from(backups: RetentionPolicy) -> Self {
-        Self { backups, points: None }
+        Self { backups, ..Self::default() }
     }
 }
 
@@ -132,7 +160,7 @@ pub async fn prune_cluster(
     keep: Retention,
     dry_run: bool,
 ) -> Result<PruneReport> {
-    if keep == Retention::default() {
+    if !keep.has_rules() {
         let message =
             "the retention policy must keep at least one backup, for example with keep-last 1";
         return Err(Error::new(Reason::InvalidRequest, message));
@@ -204,14 +232,14 @@ async fn prune_now(
     let postponed = pass == Pass::KeepFiles;
 
     let mut contents = BTreeMap::new();
-    let mut clusters: BTreeMap<Uuid, Vec<(&str, u64)>> = BTreeMap::new();
+    let mut clusters: BTreeMap<Uuid, Vec<(&str, &BackupManifest)>> = BTreeMap::new();
     let found = list(place).await?;
     for BackupListing { name, contents: listed } in &found {
         let listed = listed.as_ref().map_err(|error| {
             let message = format!("nothing was removed, because a backup is corrupt: {error}");
             Error::new(error.reason(), message)
         })?;
-        clusters.entry(listed.cluster).or_default().push((name.as_str(), listed.made_ms));
+        clusters.entry(listed.cluster).or_default().push((name.as_str(), listed));
         contents.insert(name.as_str(), listed);
     }
 
@@ -219,7 +247,7 @@ async fn prune_now(
     for (id, backups) in &clusters {
         let has_rules = keep.backups != RetentionPolicy::default();
         if has_rules && cluster.is_none_or(|cluster| cluster == *id) {
-            kept.extend(choose(keep.backups, backups));
+            kept.extend(keep.select(backups));
         } else {
             kept.extend(backups.iter().map(|(name, _)| *name));
         }
@@ -343,6 +371,31 @@ mod tests {
         );
         assert_eq!(kept(RetentionPolicy { weekly: 99, ..none }).len(), 5);
         assert_eq!(kept(RetentionPolicy { last: 999, ..none }).len(), 120);
+    }
+
+    #[test]
+    fn schedule_keeps_manual_backups_and_extra_backups_displace_no_regular_one() {
+        let manifests = [
+            ("release-0.2.0", None, false),
+            ("expired", Some(true), false),
+            ("old-extra", Some(true), true),
+            ("regular", Some(true), false),
+            ("extra", Some(true), true),
+            ("manual", Some(false), false),
+        ]
+        .map(|(name, scheduled, out_of_turn)| {
+            let source = (Uuid::nil(), "lsm".to_owned());
+            let mut manifest = BackupManifest::new(source, 1, true, None, Vec::new());
+            manifest.scheduled = scheduled;
+            manifest.out_of_turn = out_of_turn;
+            (name, manifest)
+        });
+        let backups: Vec<_> = manifests.iter().map(|(name, manifest)| (*name, manifest)).collect();
+
+        let keep = Retention::from(RetentionPolicy { last: 1, ..RetentionPolicy::default() });
+        assert_eq!(keep.select(&backups), ["manual"].into());
+        let kept = Retention { is_schedule: true, ..keep }.select(&backups);
+        assert_eq!(kept, ["release-0.2.0", "regular", "extra", "manual"].into());
     }
 
     /// Stores a backup with one table of its own, and one that it shares with others.

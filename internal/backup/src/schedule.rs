@@ -8,6 +8,9 @@
 //!
 //! Below cluster version 3 there are no jobs, and the leader runs scheduled backups directly.
 //!
+//! Only a regular backup prunes, and only the backups that a schedule made. A backup that starts out of
+//! turn often follows a mistake, such as a range delete, whose only remedy is in the older backups.
+//!
 //! If a backup runs past further scheduled times, the backups due at those times are skipped.
 
 use std::path::PathBuf;
@@ -21,12 +24,13 @@ use super::agent::Agent;
 use super::create::{Consistency, create_from};
 use super::node_target::{TargetSettings, on_thread};
 use super::points::Base;
+use super::prepared::list;
 use super::prune::{PruneSummary, Retention, prune_cluster};
-use super::source::Source;
-use super::{BackupError, BackupTarget, Progress as _};
+use super::source::{Source, Trigger};
+use super::{BackupError, BackupManifest, BackupTarget, Progress as _};
 use crate::cluster::{
-    BackupJob, BaseRecords as _, Capability, ClusterState, CompletedBackup, ContinuousBackup,
-    VersionGate as _,
+    BackupJob, BackupPlan, BaseRecords as _, Capability, ClusterState, CompletedBackup,
+    ContinuousBackup, VersionGate as _,
 };
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
@@ -56,6 +60,8 @@ pub struct Scheduler {
     pub place: Option<String>,
     /// The encryption key file: `kvstore.backup.key-file`.
     pub key_file: Option<PathBuf>,
+    /// True if backups must fail without a key file, because the node encrypts its data.
+    pub requires_key: bool,
 }
 
 /// The result of an attempt. `made` and `error` are both set if only the prune failed.
@@ -77,6 +83,7 @@ impl Scheduler {
         let target = TargetSettings {
             url: self.place.clone(),
             key_file: self.key_file.clone(),
+            requires_key: self.requires_key,
             reserve: None,
         };
         self.agent.target().get_or_init(|| target);
@@ -112,7 +119,8 @@ impl Scheduler {
             if let Some(outcome) = scheduler.attempt(node, job, &stopping).await {
                 if is_scheduled(job) {
                     failed = outcome.made.is_none().then(Instant::now);
-                    prune_postponed = outcome.is_prune_postponed.then(Instant::now);
+                    prune_postponed =
+                        outcome.is_prune_postponed.then(Instant::now).or(prune_postponed);
                 }
                 stopping.run_until_cancelled(record(node, job, outcome)).await;
             }
@@ -188,18 +196,20 @@ impl Scheduler {
         outcome.unwrap_or_else(|error| Some(AttemptOutcome::failed(error.to_string())))
     }
 
-    /// Creates a backup, and prunes old backups after a scheduled one. A failed prune is reported,
+    /// Creates a backup, and prunes old backups after a regular one. A failed prune is reported,
     /// but the backup still counts as successful and is not retried early.
     async fn create_and_prune(&self, scheduled: bool) -> Result<AttemptOutcome, BackupError> {
         let begun = SystemClock.now();
-        let target = self.agent.target_settings()?.open().await?;
+        let target = self.agent.target_settings()?.open_for_writing().await?;
+        let trigger = if scheduled { self.trigger(&target, begun).await? } else { Trigger::Manual };
+        let prunes = trigger == Trigger::Regular;
 
-        let mut created = Box::pin(self.create(&target, scheduled, begun)).await;
-        if scheduled && let Err(BackupError::Here(error)) = &created {
+        let mut created = Box::pin(self.create(&target, trigger, begun)).await;
+        if prunes && let Err(BackupError::Here(error)) = &created {
             match self.free_space(&target, error).await {
                 Ok(true) => {
                     logging::warn!(%error, "retrying the scheduled backup after pruning its target");
-                    created = Box::pin(self.create(&target, scheduled, SystemClock.now())).await;
+                    created = Box::pin(self.create(&target, trigger, SystemClock.now())).await;
                 }
                 Ok(false) => {}
                 Err(error) => logging::warn!(%error, "cannot prune after a failed backup"),
@@ -208,7 +218,7 @@ impl Scheduler {
         let added_bytes = created?;
 
         let pruned =
-            if scheduled { self.prune(&target, false).await } else { Ok(PruneSummary::default()) };
+            if prunes { self.prune(&target, false).await } else { Ok(PruneSummary::default()) };
         let took = SystemClock.now().saturating_since(begun);
         let made = CompletedBackup {
             begun_ms: begun.as_millis(),
@@ -220,11 +230,28 @@ impl Scheduler {
         Ok(AttemptOutcome { made: Some(made), error, is_prune_postponed })
     }
 
+    /// Decides whether a scheduled backup that begins `now` is a regular one.
+    async fn trigger(&self, target: &BackupTarget, now: Timestamp) -> Result<Trigger> {
+        let node = self.agent.node()?;
+        let Some(state) = node.meta().state() else { return Ok(Trigger::OutOfTurn) };
+        let Some(plan) = &state.backups else { return Ok(Trigger::OutOfTurn) };
+
+        let is_regular = if retention(&state).has_rules() {
+            let backups = list(target).await?.into_iter().filter_map(|it| it.contents.ok());
+            let own: Vec<_> = backups.filter(|it| it.cluster == node.cluster()).collect();
+            is_regular(plan, &own, now.as_millis())
+        } else {
+            // Nothing is pruned, so avoid reading an ever longer list of manifests.
+            plan.is_due(now.as_millis())
+        };
+        Ok(if is_regular { Trigger::Regular } else { Trigger::OutOfTurn })
+    }
+
     /// Creates a backup, and offers it as a base for restore points. Returns the uploaded bytes.
     async fn create(
         &self,
         target: &BackupTarget,
-        scheduled: bool,
+        trigger: Trigger,
         begun: Timestamp,
     ) -> Result<u64, BackupError> {
         let agent = &self.agent;
@@ -236,7 +263,7 @@ impl Scheduler {
             None
         };
 
-        let source = Source::Node { agent, engine: &self.engine, scheduled, anchor };
+        let source = Source::Node { agent, engine: &self.engine, trigger, anchor };
         let added =
             create_from(&source, target, None, Consistency::Required, agent.progress()).await?;
         logging::info!(
@@ -244,7 +271,7 @@ impl Scheduler {
             keys = added.contents.keys(),
             new_bytes = added.new_bytes,
             "created a {} backup",
-            kind(scheduled)
+            kind(trigger != Trigger::Manual)
         );
         if let Some(anchor) = anchor {
             let record = |state: &mut ClusterState| {
@@ -276,15 +303,12 @@ impl Scheduler {
         Ok(pruned.files > 0 || !pruned.removed.is_empty())
     }
 
-    /// Applies the schedule's retention policy to this cluster's backups and restore points.
+    /// Applies the schedule's retention policy to this cluster's scheduled backups and restore points.
     async fn prune(&self, target: &BackupTarget, dry_run: bool) -> Result<PruneSummary> {
         let node = self.agent.node()?;
         let Some(state) = node.meta().state() else { return Ok(PruneSummary::default()) };
-        let retention = Retention {
-            backups: state.backups.as_ref().map(|plan| plan.keep).unwrap_or_default(),
-            points: state.continuous_backup().map(ContinuousBackup::retention),
-        };
-        if retention == Retention::default() {
+        let retention = retention(&state);
+        if !retention.has_rules() {
             return Ok(PruneSummary::default());
         }
 
@@ -310,8 +334,29 @@ impl Scheduler {
     }
 }
 
+fn retention(state: &ClusterState) -> Retention {
+    Retention {
+        backups: state.backups.as_ref().map(|plan| plan.keep).unwrap_or_default(),
+        points: state.continuous_backup().map(ContinuousBackup::retention),
+        is_schedule: true,
+    }
+}
+
 fn is_due(state: &ClusterState) -> bool {
     state.backups.as_ref().is_some_and(|plan| plan.is_due(SystemClock.now().as_millis()))
+}
+
+/// True if a backup at `now_ms` is due because `plan` has reached its next interval, and not because
+/// the plan or its interval is new. `backups` are the cluster's, oldest first.
+fn is_regular(plan: &BackupPlan, backups: &[BackupManifest], now_ms: u64) -> bool {
+    // Skip a backup of this interval, which an interrupted attempt of this job may have left.
+    let interval = |time_ms: u64| time_ms / (u64::from(plan.every_seconds.max(1)) * 1_000);
+    let is_earlier = |it: &&BackupManifest| interval(it.made_ms) < interval(now_ms);
+    let previous = backups.iter().filter(is_earlier).rfind(|it| it.scheduled == Some(true));
+
+    let schedule = previous.and_then(|it| it.settings.as_ref()?.schedule());
+    let has_same_interval = schedule.is_some_and(|it| it.every_seconds == plan.every_seconds);
+    plan.made().is_some() && plan.is_due(now_ms) && has_same_interval
 }
 
 /// A backup without a job is a scheduled backup below cluster version 3.
@@ -354,5 +399,40 @@ async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
     logging::warn!(error = %failure, "cannot record the backup result in the cluster state");
     while job.is_some() && node.meta().change(end).await.is_err() {
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::proto::admin::{BackupSchedule, ClusterSettings};
+
+    const HOUR: u32 = 3_600;
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn scheduled(made_ms: u64, every_seconds: u32) -> BackupManifest {
+        let source = (Uuid::nil(), "lsm".to_owned());
+        let mut manifest = BackupManifest::new(source, made_ms, true, None, Vec::new());
+        let backups = Some(BackupSchedule { every_seconds, ..BackupSchedule::default() });
+        manifest.settings = Some(ClusterSettings { backups, ..ClusterSettings::default() }.into());
+        manifest.scheduled = Some(true);
+        manifest
+    }
+
+    #[test]
+    fn only_the_next_interval_of_an_unchanged_schedule_is_regular() {
+        let plan = |made_ms| BackupPlan { every_seconds: HOUR, made_ms, ..BackupPlan::default() };
+        let hourly = [scheduled(HOUR_MS, HOUR)];
+        assert!(is_regular(&plan(HOUR_MS), &hourly, 2 * HOUR_MS));
+        assert!(is_regular(&plan(HOUR_MS), &hourly, 9 * HOUR_MS + 5), "a late one");
+
+        assert!(!is_regular(&plan(2 * HOUR_MS), &hourly, 2 * HOUR_MS + 5), "a base for points");
+        assert!(!is_regular(&plan(0), &hourly, 2 * HOUR_MS), "a new schedule");
+
+        let changed = [scheduled(HOUR_MS, 24 * HOUR), scheduled(2 * HOUR_MS, HOUR)];
+        assert!(!is_regular(&plan(HOUR_MS), &changed, 2 * HOUR_MS + 5), "a new interval");
+        assert!(is_regular(&plan(2 * HOUR_MS), &changed, 3 * HOUR_MS));
     }
 }

@@ -28,9 +28,20 @@ use crate::proto::admin::{
 pub(super) enum Source<'a> {
     /// Through the client API of any node.
     Client(&'a Client),
-    /// Through a node's own agent. `engine` names the node's storage engine, and `scheduled` is
-    /// true if the schedule started the backup. `anchor` is a restore point that exists already.
-    Node { agent: &'a Agent, engine: &'a str, scheduled: bool, anchor: Option<PointName> },
+    /// Through a node's own agent. `engine` names the node's storage engine, and `anchor` is a
+    /// restore point that exists already.
+    Node { agent: &'a Agent, engine: &'a str, trigger: Trigger, anchor: Option<PointName> },
+}
+
+/// The reason why a node runs a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    /// A user requested it.
+    Manual,
+    /// The schedule has reached its next interval.
+    Regular,
+    /// The schedule is new or has a new interval, or restore points need a base.
+    OutOfTurn,
 }
 
 /// A backup run whose checkpoints exist on the nodes.
@@ -64,7 +75,7 @@ impl<'a> Source<'a> {
                 contents.settings = Some(settings);
                 Ok(StartedBackup { run, contents })
             }
-            Self::Node { agent, engine, scheduled, anchor } => {
+            Self::Node { agent, engine, trigger, anchor } => {
                 let users = agent.node()?.meta().users();
                 let users = users.map(|users| Document::clone(&users));
                 let users = users.filter(|users| *users != Document::default());
@@ -84,7 +95,8 @@ impl<'a> Source<'a> {
                     .with_history_times(agent.has_history_times())
                     .with_anchor(*anchor)
                     .with_etcd_mode(agent.node()?.is_etcd_mode());
-                contents.scheduled = Some(*scheduled);
+                contents.scheduled = Some(*trigger != Trigger::Manual);
+                contents.out_of_turn = *trigger == Trigger::OutOfTurn;
                 contents.settings =
                     agent.node()?.meta().state().as_deref().map(SavedSettings::from);
                 Ok(StartedBackup { run, contents })

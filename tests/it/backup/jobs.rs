@@ -6,6 +6,7 @@ use kvstore::proto::admin::{
     BeginRestoreRequest, ListBackupsRequest, ListBackupsResponse, StartBackupRequest,
     StartBackupResponse,
 };
+use kvstore::util::time::{Clock as _, SystemClock};
 use tonic::{Code, Status};
 
 use crate::support::cli::kvstore;
@@ -81,7 +82,7 @@ async fn encrypted_backup_waits_for_a_prune_survives_a_restart_and_restores() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn failure_is_listed_and_only_scheduled_backups_prune() {
+async fn failure_is_listed_until_a_backup_succeeds() {
     let target = tempfile::tempdir().expect("a temporary directory");
     let node = TestNode::with(&[&format!("kvstore.backup.url={}", target.path().display())]).await;
     // The target passes the check, but a backup cannot write its claim file.
@@ -92,18 +93,6 @@ async fn failure_is_listed_and_only_scheduled_backups_prune() {
     fs::remove_file(target.path().join("running")).expect("removed");
     start(&node).await.expect("started");
     assert_eq!(finished(&node).await.last_failure, None);
-
-    kvstore(&node, &["backup", "schedule", "--every", "31d", "--keep-last", "1", "--yes"], b"")
-        .done();
-    eventually("a scheduled backup replaces the manual one", || async {
-        let page = list(&node).await;
-        page.running.is_none() && page.backups.iter().map(|it| it.scheduled).eq([Some(true)])
-    })
-    .await;
-    start(&node).await.expect("started");
-    let page = finished(&node).await;
-    assert!(page.backups.iter().map(|it| it.scheduled).eq([Some(false), Some(true)]), "{page:?}");
-    assert_eq!(page.schedule.expect("a schedule").keep_last, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,30 +123,103 @@ async fn backup_is_rejected_without_a_usable_target_and_during_a_restore() {
     assert_rejected(&node, "being restored").await;
 }
 
+/// Sets a new schedule that keeps one backup, and waits for its first backup. Returns that backup's name.
+async fn schedule(node: &TestNode, options: &str) -> String {
+    let earlier = list(node).await.total;
+    let line = format!("backup schedule --keep-last 1 {options}");
+    kvstore(node, &["backup", "schedule", "--every", "0"], b"").done();
+    kvstore(node, &line.split(' ').collect::<Vec<_>>(), b"").done();
+
+    let has_ended = || async {
+        let page = list(node).await;
+        page.running.is_none() && page.total > earlier
+    };
+    eventually("the first backup adds to the earlier ones", has_ended).await;
+    list(node).await.backups.remove(0).name
+}
+
+/// Like [`schedule`], with an interval that ends a few seconds after the first backup.
+async fn schedule_before_its_turn(node: &TestNode) -> String {
+    let now = || SystemClock.now().as_millis() / 1_000;
+    for lead in [8, 16, 24] {
+        // Intervals are aligned to the epoch, so one ends at each of its multiples.
+        let ends_at = |end: u64| Some((end, (60..86_400).find(|it| end.is_multiple_of(*it))?));
+        let (end, every) = (now() + lead..).find_map(ends_at).expect("most times have a divisor");
+
+        let name = schedule(node, &format!("--every {every}s")).await;
+        if now() + 3 < end {
+            return name;
+        }
+    }
+    panic!("the first backup never ended within its interval");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn schedule_prunes_only_the_backups_of_its_own_cluster() {
+async fn schedule_prunes_only_its_own_backups_and_only_in_turn() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let target = directory.path().to_str().expect("text");
     let ours = TestNode::with(&[&format!("kvstore.backup.url={target}")]).await;
-    let theirs = TestNode::start().await;
-    let create = |node: &TestNode, name: &str| {
-        kvstore(node, &["backup", "create", target, "--name", name, "-o", "json"], b"").json()
-    };
+    let theirs = TestNode::with(&[&format!("kvstore.backup.url={target}")]).await;
     let exists = |name: &str| directory.path().join(format!("backups/{name}.json")).exists();
-    create(&ours, "ours");
-    create(&theirs, "old");
-    let newest = create(&theirs, "new");
 
-    kvstore(&ours, &["backup", "schedule", "--every", "31d", "--keep-last", "1", "--yes"], b"")
-        .done();
-    eventually("the schedule prunes", || async { !exists("ours") }).await;
+    let foreign = [schedule(&theirs, "--every 31d").await, schedule(&theirs, "--every 31d").await];
+    kvstore(&ours, &["backup", "create", target, "--name", "by-hand"], b"").done();
+    start(&ours).await.expect("started");
+    let requested = finished(&ours).await.backups.remove(0).name;
+    let first = schedule(&ours, "--every 31d").await;
+    let second = schedule_before_its_turn(&ours).await;
+    assert!(exists(&first), "the first backup of a schedule prunes nothing");
+
+    eventually("the regular backup prunes", || async { !exists(&first) && !exists(&second) }).await;
     finished(&ours).await;
-    assert!(exists("old") && exists("new"));
+    assert!(exists("by-hand") && exists(&requested) && foreign.iter().all(|it| exists(it)));
     kvstore(&ours, &["backup", "verify", target], b"").done();
 
-    create(&ours, "ours");
-    let cluster = &newest["cluster"].as_str().expect("an id")[..8];
-    let prune =
-        ["backup", "prune", target, "--keep-last", "1", "--cluster", cluster, "-y", "-ojson"];
-    assert_eq!(kvstore(&ours, &prune, b"").json()["removed"], serde_json::json!(["old"]));
+    let created = kvstore(&theirs, &["backup", "create", target, "-o", "json"], b"").json();
+    let cluster = &created["cluster"].as_str().expect("an id")[..8];
+    let prune = ["backup", "prune", target, "--keep-last", "1", "--cluster", cluster, "-ojson"];
+    assert_eq!(kvstore(&ours, &prune, b"").json()["removed"], serde_json::json!(foreign));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn enabling_continuous_backup_after_a_mistake_keeps_the_lost_keys() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let target = directory.path().to_str().expect("text");
+    let node = TestNode::with(&[&format!("kvstore.backup.url={target}")]).await;
+    let run = |line: &str| kvstore(&node, &line.split(' ').collect::<Vec<_>>(), b"");
+    run("put lost 1").done();
+    let name = schedule(&node, "--every 31d").await;
+
+    run("delete lost").done();
+    run("backup schedule --continuous 1h --point-every 1s").done();
+    eventually("the points have a base", || async {
+        let windows = run(&format!("backup list {target} --windows -o json")).done();
+        !windows.is_empty() && list(&node).await.running.is_none()
+    })
+    .await;
+
+    run(&format!("backup restore {target} --name {name} --prefix lost")).done();
+    assert_eq!(run("get lost").done(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn schedule_prunes_only_expired_backups_from_a_target_that_rejects_uploads() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let url = format!("kvstore.backup.url={}", directory.path().display());
+    let node = TestNode::with(&["kvstore.storage.engine=lsm", &url]).await;
+    let exists = |name: &str| directory.path().join(format!("backups/{name}.json")).exists();
+    kvstore(&node, &["put", "a", "1"], b"").done();
+    let first = schedule(&node, "--every 31d").await;
+    let second = schedule_before_its_turn(&node).await;
+
+    // Files in place of the directories make every upload of an SSTable fail.
+    let tables = directory.path().join("tables");
+    fs::remove_dir_all(&tables).expect("removed");
+    fs::create_dir(&tables).expect("created");
+    for prefix in 0..=u8::MAX {
+        fs::write(tables.join(format!("{prefix:02x}")), "").expect("written");
+    }
+
+    eventually("the expired backup is removed", || async { !exists(&first) }).await;
+    assert!(exists(&second));
 }

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::commands::files;
 use crate::support::cli::{Ended, kvstore};
-use crate::support::node::{TestNode, eventually};
+use crate::support::node::TestNode;
 
 /// A node with one key, and its target with the backup `first`.
 struct Fixture {
@@ -76,24 +76,4 @@ async fn advice_of_verify_heals_a_target_whose_tables_the_cluster_no_longer_has(
     assert!(advice.contains("backups: first") && advice.contains("backups/NAME.json"), "{advice}");
     fs::remove_file(fixture.target.path().join("backups/first.json")).expect("removed");
     fixture.run("backup verify TARGET --deep").done();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn schedule_prunes_only_expired_backups_from_a_target_that_rejects_uploads() {
-    let fixture = Fixture::start().await;
-    fixture.run("backup create TARGET --name second").done();
-
-    // Files in place of the directories make every upload of an SSTable fail.
-    let tables = fixture.target.path().join("tables");
-    fs::remove_dir_all(&tables).expect("removed");
-    fs::create_dir(&tables).expect("created");
-    for prefix in 0..=u8::MAX {
-        fs::write(tables.join(format!("{prefix:02x}")), "").expect("written");
-    }
-
-    fixture.run("backup schedule --every 7d --keep-last 1 --yes").done();
-
-    let backups = fixture.target.path().join("backups");
-    eventually("the expired backup is removed", || async { !backups.join("first").exists() }).await;
-    assert!(backups.join("second.json").exists());
 }

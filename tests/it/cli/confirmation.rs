@@ -175,18 +175,17 @@ async fn range_delete_and_backup_retention_have_previews() {
     let schedule = "backup schedule --every 7d --keep-last 1";
     assert_eq!(
         run(&format!("{schedule} --dry-run")).done(),
-        "would let the nodes delete up to 2 backups\n"
+        "would delete no existing backups or restore points\n"
     );
     assert!(run("backup schedule").done().contains("no backups are scheduled"));
 
-    let warned = warning(&node, &format!("backup prune {target} --keep-last 2"));
-    assert!(warned.contains("warning: this will remove 1 backup"), "{warned}");
-    assert!(warning(&node, schedule).contains("warning: this will let the nodes delete"));
+    // Retention rules state the intent, so they need no `--yes`.
+    let pruned = run(&format!("backup prune {target} --keep-last 2")).done();
+    assert!(pruned.contains("removed first"), "{pruned}");
+    run(schedule).done();
 
-    warning(&node, "backup schedule --continuous 7d");
-    let warned = warning(&node, "backup schedule --continuous 3600");
-    assert!(
-        warned.contains("means 3600 seconds") && warned.contains("between 1h and 7d"),
-        "{warned}"
-    );
+    run("backup schedule --continuous 7d").done();
+    let preview = run("backup schedule --continuous 1h --dry-run").done();
+    assert!(preview.contains("between 1h and 7d"), "{preview}");
+    run("backup schedule --continuous 1h").done();
 }

@@ -170,7 +170,7 @@ impl SimArchive {
     /// removed points.
     pub async fn prune(&self, retention: Duration) -> u64 {
         let backups = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
-        let retention = Retention { backups, points: Some(retention) };
+        let retention = Retention { backups, points: Some(retention), is_schedule: false };
         prune_cluster(&self.target, None, retention, false)
             .await
             .expect("a working target")

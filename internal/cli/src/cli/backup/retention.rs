@@ -7,7 +7,10 @@ use crate::cli::error::Result;
 use crate::cli::key_history::period;
 use crate::cli::output::count;
 use crate::net::Client;
-use crate::proto::admin::{BackupSchedule, ListBackupsRequest};
+use crate::proto::admin::{BackupSchedule, ListBackupsRequest, StoredBackup};
+
+/// The largest page of backups.
+const LISTED_MAX: u32 = 1_000;
 
 /// The existing data that a new schedule no longer retains.
 pub(super) struct RetentionLoss {
@@ -27,11 +30,15 @@ impl RetentionLoss {
     ) -> Result<Self> {
         let mut loss = Self { backups_max: Some(0), points: None };
         if let Some(new) = new.filter(|new| keeps_fewer(old, new)) {
-            let request = ListBackupsRequest { limit: 1, ..ListBackupsRequest::default() };
+            let request = ListBackupsRequest { limit: LISTED_MAX, ..ListBackupsRequest::default() };
             // Every rule keeps the newest backup. Setting the schedule reports a faulty target.
             let kept = u64::from(new.keep_last.max(1));
             let listed = client.list_backups(request).await.ok();
-            loss.backups_max = listed.map(|listed| listed.total.saturating_sub(kept));
+            loss.backups_max = listed.map(|listed| {
+                let is_exempt = |it: &&StoredBackup| it.other_cluster || !it.scheduled();
+                let exempt = listed.backups.iter().filter(is_exempt).count() as u64;
+                listed.total.saturating_sub(exempt + kept)
+            });
         }
 
         if let Some(new) = points.filter(|seconds| *seconds > 0) {

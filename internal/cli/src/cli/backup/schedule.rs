@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::KeepArgs;
 use super::retention::RetentionLoss;
+use super::{KeepArgs, is_interactive};
 use crate::backup::continuous_status;
-use crate::cli::args::{Connection, OutputArgs, seconds, ttl};
+use crate::cli::args::{Connection, OutputArgs, period, period_or_zero};
 use crate::cli::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{Output, age, print_message};
@@ -30,22 +30,22 @@ pub(super) const SCHEDULE_HELP: &str =
 kvstore.backup.url, which is checked on every running node before the schedule changes.
 
 Retention rules that you do not name stay as they are, and the value 0 removes a rule. Without any
-rule, all backups are kept. A change that lets the nodes delete existing backups or restore points asks
-for confirmation.";
+rule, all backups are kept. The rules never delete manual backups. On a terminal, a change that lets the
+nodes delete existing backups or restore points asks for confirmation.";
 
 /// `kvstore backup schedule`.
 #[derive(clap::Args)]
 pub(in crate::cli) struct Schedule {
     /// Interval between backups, aligned to midnight UTC, such as 15m, 1h or 7d; 0 disables
     /// scheduled and continuous backups
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = period_or_zero)]
     every: Option<u32>,
     /// Also write restore points for `restore --at`, and keep them for this long, such as 7d; 0
     /// stops writing them
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = period_or_zero)]
     continuous: Option<u32>,
     /// Interval between restore points, from 1s to 5m; initially 10s
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", value_parser = period)]
     point_every: Option<u32>,
     /// Make the nodes create a backup now, and wait for it; later restore points are based on it
     #[arg(long, conflicts_with = "dry_run")]
@@ -79,7 +79,7 @@ impl Schedule {
             }
         });
 
-        if !self.confirmation.yes {
+        if self.confirmation.dry_run || is_interactive(&self.confirmation) {
             let loss =
                 RetentionLoss::preview(&client, &schedule, changed.as_ref(), self.continuous)
                     .await?;
