@@ -23,6 +23,33 @@ const PREFIX = `-it's $HOME ${MARKUP}/`;
 
 const button = (page: Page, name: string) => page.getByRole("button", { name });
 
+test("without continuous backup, the undo command restores a range from the last backup before it", async (context) => {
+  const own = await startCluster({ backups: true });
+  context.after(() => own.stop());
+  for (const key of ["log/1", "log/2", "log/3"]) {
+    await own.cli("backup", "schedule", "--now");
+    await own.kv.put(key, 1);
+  }
+  await own.cli("backup", "schedule", "--now");
+  const [before] = (await own.admin.listBackups({})).backups;
+  await own.kv.delete("log/1");
+  await own.cli("delete", "--start=log/2", "--end=log/4", "--yes");
+  await own.cli("backup", "schedule", "--now");
+
+  await own.visit("#/events?kind=range_delete", async (page) => {
+    await button(page, "Undo").click();
+    const time = new Date(Math.round(1000 * (before?.startedSeconds ?? 0))).toISOString();
+    await page.getByText(`The newest backup before the delete is from ${time}`).waitFor();
+    const command = await page.getByText("kvstore backup restore").innerText();
+    await own.shell(command.replace("--dry-run", ""));
+  });
+  assert.equal(await own.kv.get("log/1"), undefined);
+  assert.deepEqual(
+    [(await own.kv.get("log/2"))?.text, (await own.kv.get("log/3"))?.text],
+    ["1", "1"],
+  );
+});
+
 test("the commands on the pages enable continuous backup and undo a range delete", () =>
   cluster.visit("#/backups", async (page) => {
     await cluster.kv.put(`${PREFIX}1`, "Ada");
@@ -82,23 +109,27 @@ test("an observer sees a range delete without its user, keys or undo command", (
   ));
 
 test("only a range that a restore can select exactly has an undo command", () => {
-  assert.deepEqual(scopeOf({ prefix: "a b/" }), { option: "--prefix='a b/'" });
-  assert.deepEqual(scopeOf({ all: "true" }), { option: "--all" });
+  assert.deepEqual(scopeOf({ prefix: "a b/" }), { options: ["--prefix='a b/'"] });
+  assert.deepEqual(scopeOf({ all: "true" }), { options: ["--all"] });
+  assert.deepEqual(scopeOf({ start: "a", all: "true" }), { options: ["--start=a"] });
+  assert.deepEqual(scopeOf({ prefix: "b", start: "a", end: "bm" }), {
+    options: ["--prefix=b", "--end=bm"],
+  });
   assert.ok(deletedNothing({ deleted: "0", outcome: "complete" }));
   assert.ok(!deletedNothing({ deleted: "0", outcome: "interrupted" }));
   const truncated = { prefix: `${"é".repeat(256)}...` };
   for (const details of [
     {},
     truncated,
-    { start: "a" },
-    { prefix: "a", end: "am" },
+    { end: truncated.prefix },
+    { start: "a\n" },
     { prefix: "a\n" },
   ]) {
     assert.ok("obstacle" in scopeOf(details), JSON.stringify(details));
   }
 });
 
-test("gaps, errors and an incomplete list are shown, and a delete in a gap has no command", () =>
+test("gaps, errors and an incomplete list are shown, and a delete in a gap gets the point before it", () =>
   cluster.visit("#/backups", async (page) => {
     const windows = [
       { firstMs: 1_000n, lastMs: 61_000n, points: 7n },
@@ -114,6 +145,7 @@ test("gaps, errors and an incomplete list are shown, and a delete in a gap has n
         { fromMs: 241_000n, untilMs: 421_000n },
       ],
       archiverError: MARKUP,
+      pointBeforeMs: 61_000n,
     });
     await stub(page, GetContinuousBackupResponseSchema, status);
     await page
@@ -133,7 +165,7 @@ test("gaps, errors and an incomplete list are shown, and a delete in a gap has n
       await page.getByText(text).waitFor();
     }
     await button(page, "Undo").click();
-    await page.getByText(/No restorable window covers this time.*01:01\.000Z/).waitFor();
+    await page.getByText(/newest restore point before the delete.*01:01\.000Z/).waitFor();
   }));
 
 test("only events that remove or overwrite data are destructive", () => {

@@ -30,7 +30,7 @@ export function useContinuousBackup(): Loaded<GetContinuousBackupResponse | unde
 }
 
 /** Returns the time of the newest restore point. Windows of different chains may overlap. */
-export function lastPoint(windows: readonly RestorableWindow[]): bigint | undefined {
+function lastPoint(windows: readonly RestorableWindow[]): bigint | undefined {
   return windows
     .map(({ lastMs }) => lastMs)
     .sort((left, right) => Number(left - right))

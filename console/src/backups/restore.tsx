@@ -16,7 +16,7 @@ const SCOPES = [
 /** The options that replace a lost cluster. */
 export const WHOLE_CLUSTER = ["--with=users,schedule", "--endpoint=NEW_NODE:9090"];
 
-/** `source` is required, because the CLI's default omits the restore points after the last backup. */
+/** The command always names its `source`, so that the user sees which option to change. */
 export function restoreCommand(
   { target, encrypted }: Pick<ListBackupsResponse, "target" | "encrypted">,
   source: "--newest" | `--name=${string}` | `--at=${string}`,

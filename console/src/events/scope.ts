@@ -1,11 +1,10 @@
-// Translates the bounds of a range delete into an option of `kvstore backup restore`.
+// Translates the bounds of a range delete into options of `kvstore backup restore`.
 
-import { prefixEnd } from "../browse/keys.js";
 import { etcdMode, keyText } from "../notation.js";
 import { quoted, visible } from "../text.js";
 
-/** The option that selects exactly the deleted range, or the reason why there is none. */
-export type Scope = { readonly option: string } | { readonly obstacle: string };
+/** The options that select exactly the deleted range, or the reason why there is none. */
+export type Scope = { readonly options: string[] } | { readonly obstacle: string };
 
 type Details = Readonly<Record<string, string>>;
 
@@ -17,40 +16,43 @@ export function deletedNothing({ deleted, outcome }: Details): boolean {
   return deleted === "0" && (outcome === "complete" || outcome === "failed");
 }
 
-/** Returns the option for a prefix as a person types it. */
-export function prefixOption(text: string): string {
-  return `${etcdMode ? "--etcd-prefix" : "--prefix"}=${quoted(text)}`;
+/** Returns the option `name` for a key as a person types it. */
+function keyOption(name: string, text: string): string {
+  return `--${etcdMode ? "etcd-" : ""}${name}=${quoted(text)}`;
 }
 
-export function scopeOf({ prefix, start, end, all }: Details): Scope {
-  // In etcd mode, the node adds the prefix or `all` that is equivalent to the bounds.
-  const isRedundant =
-    etcdMode &&
-    (all === "true" ||
-      (prefix && start === prefix && (end ?? "") === prefixEnd(prefix.replace(/\xff+$/, ""))));
-  if ((start || end) && !isRedundant) {
+/** Returns the option for a prefix as a person types it. */
+export function prefixOption(text: string): string {
+  return keyOption("prefix", text);
+}
+
+export function scopeOf({ prefix = "", start = "", end = "", all }: Details): Scope {
+  const isTruncated = (key: string) =>
+    key.endsWith("...") && new TextEncoder().encode(key).length >= DETAIL_BYTES_MAX;
+  if ([prefix, start, end].some(isTruncated)) {
     return {
       obstacle:
-        "This delete had a start or end key, but a restore selects keys only by prefix. Restore a prefix that covers the range to another prefix with --to, and copy the keys that you need.",
+        "The event has only the beginning of a long prefix or bound. Pass the whole key to kvstore backup restore.",
     };
   }
-  if (!prefix) {
-    return all === "true"
-      ? { option: "--all" }
-      : { obstacle: "The event does not say which keys were deleted." };
-  }
-  if (prefix.endsWith("...") && new TextEncoder().encode(prefix).length >= DETAIL_BYTES_MAX) {
+
+  // If keys were deleted, a bound outside the prefix has not limited the range. The CLI rejects it.
+  const limits = (bound: string) => bound !== prefix && bound.startsWith(prefix);
+  const bounds = Object.entries({ start, end }).filter(([, bound]) => limits(bound));
+  const keys = [...Object.entries(prefix ? { prefix } : {}), ...bounds];
+  const texts = keys.map(([name, key]) => [name, keyText(key)] as const);
+  if (texts.some(([, text]) => visible(text) !== text)) {
     return {
       obstacle:
-        "The event has only the start of this long prefix. Pass the whole prefix to kvstore backup restore --at.",
+        "The prefix or a bound contains invisible characters, which are not safe to paste into a terminal. Pass it to kvstore backup restore from a script.",
     };
   }
-  const text = keyText(prefix);
-  if (visible(text) !== text) {
-    return {
-      obstacle:
-        "The prefix contains invisible characters, which are not safe to paste into a terminal. Pass it to kvstore backup restore --at from a script.",
-    };
+
+  // In etcd mode, the node adds `all` if the bounds cover every key.
+  if (all === "true" && (etcdMode || keys.length === 0)) {
+    return { options: ["--all"] };
   }
-  return { option: prefixOption(text) };
+  return keys.length > 0
+    ? { options: texts.map(([name, text]) => keyOption(name, text)) }
+    : { obstacle: "The event does not say which keys were deleted." };
 }
