@@ -14,19 +14,19 @@ use crate::api::admin::load::check_last_version;
 use crate::api::kv::validate;
 use crate::api::status;
 use crate::backup::{Agent, FilePart, PART_BYTES, ShardCheckpoint, copy, key_group_rule};
-use crate::cluster::{Capability, NodeName};
+use crate::cluster::{Capability, NodeName, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::admin::{
-    BackupFile, BackupSchedule, BackupShard, BeginBackupRequest, BeginBackupResponse,
-    BeginRestoreRequest, BeginRestoreResponse, CreateBackupResponse, EndBackupRequest,
-    EndRestoreRequest, KeyGroupRule, ListBackupsRequest, ListBackupsResponse,
+    BackupFile, BackupRevocations, BackupSchedule, BackupShard, BeginBackupRequest,
+    BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse, CreateBackupResponse,
+    EndBackupRequest, EndRestoreRequest, KeyGroupRule, ListBackupsRequest, ListBackupsResponse,
     LoadHistoryPoliciesRequest, LoadHistoryPoliciesResponse, ReadBackupRequest, ReadBackupResponse,
     RestoreMetadataRequest, RestoreMetadataResponse, RestoredSlice, UpdateClusterSettingsRequest,
     VerifyBackupFileRequest, VerifyBackupFileResponse,
 };
 use crate::types::Version;
-use crate::util::time::Timestamp;
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Number of file chunks to read ahead of the client.
 const READ_AHEAD: usize = 2;
@@ -118,6 +118,46 @@ pub(crate) async fn end_restore(agent: &Agent, request: EndRestoreRequest) -> Re
     let EndRestoreRequest { run, last_version, give_up } = request;
     check_last_version(last_version)?;
     agent.end_load(run, Version(last_version), give_up).await
+}
+
+fn parse_users(json: &str, field: &'static str) -> Result<Document> {
+    Document::from_backup(json.as_bytes())
+        .map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", field))
+}
+
+/// The change that a restore makes to the cluster's users.
+enum AccessRestore {
+    Verbatim(Document),
+    /// See [`Document::restore_with_revocations`].
+    WithRevocations {
+        users: Option<Document>,
+        latest: Document,
+        is_same_cluster: bool,
+    },
+}
+
+impl AccessRestore {
+    fn apply(&self, document: &mut Document, now: Timestamp) -> Result<(), TransitionError> {
+        match self {
+            Self::Verbatim(users) => {
+                document.restore(users.clone(), now);
+                Ok(())
+            }
+            Self::WithRevocations { users, latest, is_same_cluster } => {
+                document.restore_with_revocations(users.clone(), latest, *is_same_cluster, now)
+            }
+        }
+    }
+
+    /// Returns the step and the text of the event.
+    const fn event(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::WithRevocations { users: None, .. } => {
+                ("revocations", "the revocations of a backup were restored")
+            }
+            _ => ("users", "the users and roles of a backup were restored"),
+        }
+    }
 }
 
 impl AdminApi {
@@ -245,6 +285,31 @@ impl Handler<'_> {
         Ok(BeginRestoreResponse { run: loading.run, slices, key_groups })
     }
 
+    /// Returns the change to the cluster's users, if there is one, after trying it on a copy.
+    fn plan_access(
+        &self,
+        users: Option<Document>,
+        revocations: Option<BackupRevocations>,
+    ) -> Result<Option<AccessRestore>> {
+        let Some(revocations) = revocations else { return Ok(users.map(AccessRestore::Verbatim)) };
+        let latest = parse_users(&revocations.access, "revocations.access")?;
+        let node = self.admin.operations.agent.local_node();
+        let is_same_cluster =
+            node.is_some_and(|it| it.cluster().to_string() == revocations.cluster);
+
+        let mut document = Document::clone(&*self.admin.cluster().users()?);
+        let is_in_use = revocations.live && document != Document::default();
+        if users.is_none() && (is_same_cluster || is_in_use) {
+            return Ok(None);
+        }
+
+        self.admin.api.check_certificate_rules(&latest)?;
+        let restore = AccessRestore::WithRevocations { users, latest, is_same_cluster };
+        let tried = restore.apply(&mut document, SystemClock.now());
+        tried.map_err(|error| Error::new(Reason::FailedPrecondition, error.0))?;
+        Ok(Some(restore))
+    }
+
     /// Restores the users and the schedule, and then ends the restore of the keys. This is one call
     /// because the users must be in force before the keys are served, but may exclude the caller.
     /// Every step is idempotent, so a failed call can be repeated.
@@ -252,9 +317,10 @@ impl Handler<'_> {
         &self,
         request: RestoreMetadataRequest,
     ) -> Result<RestoreMetadataResponse> {
-        let RestoreMetadataRequest { access, schedule, end, validate_only } = request;
+        let RestoreMetadataRequest { access, schedule, end, validate_only, revocations } = request;
         let parts = [
             ("users", access.is_some()),
+            ("revocations", revocations.is_some()),
             ("schedule", schedule.is_some()),
             ("keys", end.is_some()),
         ];
@@ -268,15 +334,14 @@ impl Handler<'_> {
         };
         self.begin_cluster_change(&target, &description).await?;
 
-        let users = access.map(|access| Document::from_backup(access.as_bytes())).transpose();
-        let users =
-            users.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "access"))?;
+        let users = access.map(|access| parse_users(&access, "access")).transpose()?;
         // Validate every part before the users change, because the caller may lose its access.
         self.admin.api.check_incarnations(users.as_ref())?;
         if let Some(users) = &users {
             self.admin.api.check_etcd_credentials(users)?;
             self.admin.api.check_certificate_rules(users)?;
         }
+        let restore = self.plan_access(users, revocations)?;
         if let Some(end) = &end {
             check_last_version(end.last_version)?;
         }
@@ -285,21 +350,22 @@ impl Handler<'_> {
         }
         self.admin.check_schedule(&self.caller, schedule).await?;
 
-        let mut response = RestoreMetadataResponse::default();
+        let mut response =
+            RestoreMetadataResponse { supports_revocations: true, ..Default::default() };
         if validate_only {
             return Ok(response);
         }
 
-        if let Some(users) = users {
+        if let Some(restore) = restore {
+            let (step, text) = restore.event();
             let replace = |change: ChangeRecord| -> Result<UserMutation> {
                 Ok(Box::new(move |document| {
-                    document.restore(users.clone(), Timestamp::from_millis(change.at));
-                    Ok(true)
+                    restore.apply(document, Timestamp::from_millis(change.at)).map(|()| true)
                 }))
             };
             response.pending =
                 self.admin.api.change_users(&self.caller, &target, replace).await?.pending;
-            self.record_restore_step("users", "the users and roles of a backup were restored");
+            self.record_restore_step(step, text);
         }
 
         if schedule.is_some() {

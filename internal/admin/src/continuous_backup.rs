@@ -16,7 +16,7 @@ impl AdminApi {
         &self,
         request: GetContinuousBackupRequest,
     ) -> Result<GetContinuousBackupResponse> {
-        self.operations.agent.continuous_backup(request.settings_only).await
+        self.operations.agent.continuous_backup(request).await
     }
 }
 

@@ -145,7 +145,7 @@ pub(super) async fn create_from(
     let create = async {
         let name = choose_name(place, &claim, name, made).await?;
         claim.wait_for_prune(place).await?;
-        cut_and_store(source, place, name, made.as_millis(), consistency, progress).await
+        cut_and_store(source, place, name, consistency, progress).await
     };
     let created = claim.keep(place, Box::pin(create)).await;
     claim.end(place).await;
@@ -197,13 +197,13 @@ async fn cut_and_store(
     source: &Source<'_>,
     place: &BackupTarget,
     name: String,
-    made_ms: u64,
     consistency: Consistency,
     progress: &dyn Progress,
 ) -> Result<BackupSummary, BackupError> {
     let mut attempt = 1;
     loop {
-        let StartedBackup { run, contents } = source.begin(made_ms).await?;
+        // Each attempt has its own time, because a restore counts TTLs from that time.
+        let StartedBackup { run, contents } = source.begin(SystemClock.now().as_millis()).await?;
         let nodes = contents.shards.iter().map(|shard| shard.node.clone()).collect();
         let stored = if contents.consistent || consistency == Consistency::Preferred {
             reserve_and_store(source, place, name.clone(), run, contents, progress).await

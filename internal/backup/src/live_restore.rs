@@ -55,8 +55,31 @@ pub struct PrefixRestore {
     pub prefix: String,
     /// The prefix that replaces the original prefix in the restored keys.
     pub to: String,
+    /// Restricts the restore to the keys from this one on, unless it is empty.
+    pub start: String,
+    /// Restricts the restore to the keys before this one, unless it is empty.
+    pub end: String,
     /// How to treat existing keys.
     pub existing: ConflictPolicy,
+}
+
+impl PrefixRestore {
+    /// Returns a request for the cluster's keys that the restore may change.
+    pub fn destination(&self) -> RangeRequest {
+        let has_bounds = !self.start.is_empty() || !self.end.is_empty();
+        assert!(!has_bounds || self.to == self.prefix, "a key range cannot be renamed");
+
+        RangeRequest {
+            prefix: Some(self.to.clone()),
+            start_key: self.start.clone(),
+            end_key: self.end.clone(),
+            ..RangeRequest::default()
+        }
+    }
+
+    fn is_within_bounds(&self, key: &str) -> bool {
+        key >= self.start.as_str() && (self.end.is_empty() || key < self.end.as_str())
+    }
 }
 
 /// A restore into a live cluster.
@@ -85,7 +108,7 @@ pub async fn restore_part(
     part: PrefixRestore,
     progress: Arc<dyn Progress>,
 ) -> Result<RestoreSummary, BackupError> {
-    let aging = Aging::new(&prepared, false);
+    let aging = Aging::new(&prepared, true);
     let restore = LiveRestore { backup: prepared, part, aging, progress };
     restore.run(client).await.map(RestoreSummary::from)
 }
@@ -118,12 +141,7 @@ impl LiveRestore {
             return Ok(());
         }
 
-        let page = RangeRequest {
-            prefix: Some(self.part.to.clone()),
-            limit: Some(1),
-            keys_only: true,
-            ..RangeRequest::default()
-        };
+        let page = RangeRequest { limit: Some(1), keys_only: true, ..self.part.destination() };
         let Some(item) = client.range(page).await?.items.pop() else { return Ok(()) };
         let message = format!(
             "the key {:?} already exists; nothing was written: pass --existing keep, replace or exact, or restore under another prefix with --to",
@@ -179,6 +197,10 @@ impl LiveRestore {
 
         let mut report = RestoreReport::default();
         read(&self.backup, KeyRange::new(&start, end.as_deref()), |row| {
+            if !self.part.is_within_bounds(row.key) {
+                return Ok(());
+            }
+
             let has_elapsed = self.aging.has_elapsed(row.lives_ms);
             report.elapsed += u64::from(has_elapsed);
             report.leased += u64::from(row.meta.lease.is_some());

@@ -223,7 +223,7 @@ pub async fn restore(
     prepared: Arc<VerifiedBackup>,
     progress: Arc<dyn Progress>,
 ) -> Result<RestoreSummary, BackupError> {
-    let aging = Aging::new(&prepared, false);
+    let aging = Aging::new(&prepared, true);
     let (report, end) = load_all(client, prepared, aging, progress).await?;
     client.end_restore(end).await?;
     Ok(report.into())

@@ -39,7 +39,7 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
 /// directory is not empty, or a write fails. A node refuses to start on a partially restored
 /// directory, and the next restore clears it.
 pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
-    restore_node(path, &NodeSettings::from_config(config))
+    restore_node(path, &NodeSettings::from_config(config), crate::node::Downtime::Counted)
 }
 
 /// Reports which data can be recovered from `directories`. If `is_confirmed` is set, also writes

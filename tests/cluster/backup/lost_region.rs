@@ -53,7 +53,7 @@ async fn restore_point_has_the_revocations_and_the_total_of_a_lost_cluster() {
     drop(load);
     site.nodes.iter().for_each(Process::wipe);
     site.start().await;
-    site.run("admin", "backup restore scheduled --newest --with users,schedule --count-age");
+    site.run("admin", "backup restore scheduled --with users,schedule");
 
     let error = site.try_run("leaked", "whoami").expect_err("the token was revoked");
     assert!(error.contains("BAD_CREDENTIAL"), "{error}");
@@ -62,13 +62,15 @@ async fn restore_point_has_the_revocations_and_the_total_of_a_lost_cluster() {
     assert!(!balances.is_empty() && total == 0, "{total} in {} accounts", balances.len());
     assert!(fencing_token(&site) > old_token);
 
-    // An earlier point has the users of its own time.
+    // An earlier point has the users of its own time, but its token stays revoked unless requested.
     let cluster = json_lines(&site.run("admin", "backup list scheduled -o json")).remove(0);
     let cluster = cluster["cluster"].as_str().expect("an id");
     let restore =
         format!("backup restore scheduled --at {before} --cluster {cluster} --only users");
     let report = json_lines(&site.run("admin", &format!("{restore} -o json"))).remove(0);
     assert_eq!(report["restored"], json!(["users"]));
+    site.try_run("leaked", "whoami").expect_err("the token was revoked after the point");
+    site.run("admin", &format!("{restore} --ignore-revocations"));
     site.run("leaked", "whoami");
 }
 

@@ -1,9 +1,12 @@
 //! Continuous backup, `restore --at`, and what a restore reports, on a standalone node.
 
+mod credentials;
 mod histories;
 mod key_history;
 mod newest_data;
+mod plaintext;
 mod quotas;
+mod ranges;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -302,16 +305,20 @@ async fn continuous_backup_needs_a_schedule_and_a_change_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_reports_revived_keys_and_can_count_the_age_of_the_backup() {
+async fn elapsed_ttls_count_in_every_kind_of_restore() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let target = directory.path().display();
-    let node = TestNode::start().await;
+    let copies = tempfile::tempdir().expect("a temporary directory");
+    let mut node =
+        TestNode::with(&[&format!("kvstore.backup.dir={}", copies.path().display())]).await;
+    let copy = std::cell::RefCell::new(Value::Null);
     cli(&node, "put code/long 1 --ttl 1h").done();
 
     // Repeat until a backup is fast enough to contain the short-lived key.
     eventually("a backup has the key", || async {
         cli(&node, "put code/short 2 --ttl 6").done();
         cli(&node, &format!("backup create {target}")).done();
+        copy.replace(cli(&node, "backup create -o json").json());
         json_lines(&cli(&node, "scan --prefix code/short").done())
             .iter()
             .any(|it| it["ttl"].as_u64() > Some(1))
@@ -323,28 +330,56 @@ async fn restore_reports_revived_keys_and_can_count_the_age_of_the_backup() {
         // With several shards, skipping the expired key leaves a part without rows.
         let restored = TestNode::with(&SPLIT).await;
         let restore = format!("backup restore {target}{options} -o json");
-        let (report, warning) = warned(cli(&restored, &format!("{restore} --dry-run")));
+        let (report, warning) =
+            warned(cli(&restored, &format!("{restore} --pause-ttls --dry-run")));
         assert_eq!(
             (&json_lines(&report)[0]["keys"], &json_lines(&report)[0]["revived"]),
             (&json!(2), &json!(1))
         );
-        assert!(
-            warning.contains("revives 1 key") && warning.contains("--count-age"),
-            "{number}: {warning}"
-        );
+        assert!(warning.contains("revives 1 key"), "{number}: {warning}");
+        warned(cli(&restored, &format!("{restore} --count-age --dry-run")));
 
-        let (report, _) = warned(cli(&restored, &format!("{restore} --count-age")));
+        let (report, _) = warned(cli(&restored, &restore));
         assert_eq!(json_lines(&report)[0]["expired"], 1);
         let keys = json_lines(&cli(&restored, "scan").done());
         assert!(keys.len() == 1 && keys[0]["ttl"].as_u64() < Some(3_600), "{keys:?}");
     }
 
-    let (report, warning) =
-        warned(cli(&node, &format!("backup restore {target} --prefix missing/")));
+    let missing = cli(&node, &format!("backup restore {target} --prefix missing/"));
     assert!(
-        report.contains("restored 0 keys") && warning.contains("has no keys under \"missing/\""),
-        "{warning}"
+        missing.code == 1 && missing.err.contains("no keys under \"missing/\""),
+        "{}",
+        missing.err
     );
+
+    let copy = copy.into_inner();
+    for (options, keys) in [(&[][..], 1), (&["--pause-ttls"], 2)] {
+        node.stop().await;
+        fs::remove_dir_all(node.data()).expect("removed");
+        let restore = ["backup", "restore", copy["path"].as_str().expect("a path"), "--data-dir"];
+        run(program().args(restore).arg(node.data()).args(options), b"").done();
+
+        node.open().await;
+        assert_eq!(contents(&node).len(), keys, "a node copy with {options:?}");
+    }
+}
+
+#[test]
+fn periods_need_a_unit() {
+    for line in [
+        "backup prune target --keep-points 7",
+        "backup schedule --every 60",
+        "backup schedule --continuous 90",
+        "backup schedule --point-every 5",
+        "history enable --all --keep 7",
+        "cluster settings --replace-after 30",
+        "cluster split --postpone 7",
+        "events --since 7",
+    ] {
+        // The endpoint is invalid, so that a command which accepts the number reaches no node.
+        let error = run(program().args(line.split(' ')).env("KVSTORE_ENDPOINTS", "?"), b"").err;
+        assert!(error.contains("needs a unit"), "{line}: {error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

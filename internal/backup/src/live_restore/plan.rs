@@ -71,11 +71,7 @@ impl LiveRestore {
             let mut plan =
                 joined(spawn_blocking(move || RestorePlan::new(restore, is_exact))).await?;
 
-            let mut request = RangeRequest {
-                prefix: Some(self.part.to.clone()),
-                keys_only: !is_exact,
-                ..RangeRequest::default()
-            };
+            let mut request = RangeRequest { keys_only: !is_exact, ..self.part.destination() };
             loop {
                 let page = client.range(request.clone()).await?;
                 self.progress.advance(page.items.len() as u64);

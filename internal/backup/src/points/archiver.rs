@@ -23,7 +23,9 @@ use crate::cluster::{ClusterState, ContinuousBackup, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::node_target::{on_thread, unusable};
 use crate::prelude::*;
-use crate::proto::admin::{self, GetContinuousBackupResponse, RestorableWindow, RestoreGap};
+use crate::proto::admin::{
+    self, GetContinuousBackupRequest, GetContinuousBackupResponse, RestorableWindow, RestoreGap,
+};
 use crate::router::Router;
 use crate::tasks::spawn;
 use crate::util::time::{Clock as _, SystemClock};
@@ -87,6 +89,8 @@ struct WindowListing {
     valid_until: Instant,
     windows: Vec<RestorableWindow>,
     gaps: Vec<RestoreGap>,
+    /// The times of the restorable points, in ascending order.
+    times_ms: Arc<[u64]>,
 }
 
 struct ArchiverProgress {
@@ -199,7 +203,7 @@ impl Archiver {
         let writer = match writer {
             Some(writer) => writer,
             unopened => {
-                let target = self.agent.target_settings()?.open().await?;
+                let target = self.agent.target_settings()?.open_for_writing().await?;
                 let clock = Arc::new(SystemClock);
                 unopened.insert(PointWriter::new(reads.clone(), target, clock, &self.location)?)
             }
@@ -333,9 +337,9 @@ impl Agent {
                 described
             });
             let valid_until = Instant::now() + started.elapsed() * LISTING_REUSE;
-            Ok(cached
-                .insert(WindowListing { valid_until, windows: windows.collect(), gaps })
-                .clone())
+            let times_ms = index.restorable.iter().map(|point| point.time_ms).collect();
+            let listing = WindowListing { valid_until, windows: windows.collect(), gaps, times_ms };
+            Ok(cached.insert(listing).clone())
         };
         let listing = spawn(on_thread("restore-points", list)).await;
         listing.unwrap_or_else(|_| Err(Error::new(Reason::NotServing, "the node is stopping")))
@@ -380,7 +384,10 @@ pub impl Agent {
     }
 
     /// Returns the settings of continuous backup and, unless `settings_only`, the restorable windows.
-    async fn continuous_backup(&self, settings_only: bool) -> Result<GetContinuousBackupResponse> {
+    async fn continuous_backup(
+        &self,
+        request: GetContinuousBackupRequest,
+    ) -> Result<GetContinuousBackupResponse> {
         let meta = self.node()?.meta();
         // Catch up, so that a client sees the change that it has just made through another node.
         let _ = timeout(STATUS_TIMEOUT, meta.confirmed()).await;
@@ -394,12 +401,14 @@ pub impl Agent {
             settings.interval_seconds = current.interval_seconds;
             response.archiver_error = current.error.clone().unwrap_or_default();
         }
-        if settings_only || self.target_settings()?.url.is_none() {
+        if request.settings_only || self.target_settings()?.url.is_none() {
             return Ok(response);
         }
 
         match timeout(STATUS_TIMEOUT, self.windows()).await {
             Ok(Ok(listing)) => {
+                let before = listing.times_ms.iter().rfind(|time_ms| **time_ms < request.before_ms);
+                response.point_before_ms = before.copied().unwrap_or_default();
                 response.windows = listing.windows;
                 response.gaps = listing.gaps;
             }

@@ -10,14 +10,17 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout_at;
 
-use super::format::{PointManifest, PointName, corrupt};
-use super::index::PointIndex;
+use super::format::{PointManifest, PointName, corrupt, unless_corrupt};
+use super::index::{PointIndex, RestoreTime};
+use super::latest::DataVersion;
 use super::overlay::MANIFEST_READS_MAX;
 use super::snapshot::Reads;
 use crate::access::Document;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::target::BackupTarget;
+use crate::util::time::{Clock as _, SystemClock};
+use crate::{BackupManifest, list};
 
 /// The cluster's roles, users and tokens in a restore point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +58,42 @@ impl PointUsers {
     pub(super) fn omit_document(&mut self) {
         self.document = None;
     }
+}
+
+/// Returns the newest users that `target` has of the cluster that `restored` belongs to. They show
+/// which credentials were revoked after `restored`. `history` selects among copies of the cluster.
+///
+/// Returns `None` if that is unknown, because the newest point is corrupt or the history is ambiguous.
+pub async fn latest_users(
+    target: &BackupTarget,
+    restored: &BackupManifest,
+    history: Option<&str>,
+) -> Result<Option<Document>> {
+    let mut newest = restored.clone();
+    let order = |backup: &BackupManifest| (DataVersion::of_backup(backup), backup.made_ms);
+    // An unreadable manifest must not prevent the restore of an intact backup.
+    for backup in list(target).await?.into_iter().filter_map(|listing| listing.contents.ok()) {
+        if backup.cluster == restored.cluster && order(&backup) > order(&newest) {
+            newest = backup;
+        }
+    }
+
+    let index = PointIndex::of_cluster(target, restored.cluster).await?;
+    if index.has_diverged() && history.is_none() {
+        return Ok(None);
+    }
+    let points = index.select_history(target, RestoreTime::Latest, history).await?;
+
+    let of_point = async {
+        let latest = points.latest(target, SystemClock.now().as_millis()).await?;
+        // A backup does not record its history, so it may belong to another copy.
+        match latest.filter(|point| history.is_some() || point.follows(&newest)) {
+            Some(point) => index.users_at(target, point.name()).await,
+            None => Ok(None),
+        }
+    };
+    let users = unless_corrupt(of_point.await)?;
+    Ok(users.map(|users| users.or(newest.users).unwrap_or_default()))
 }
 
 impl PointIndex {

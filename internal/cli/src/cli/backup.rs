@@ -8,6 +8,7 @@ mod retention;
 mod schedule;
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use uuid::Uuid;
 
 use self::restore::{RESTORE_HELP, Restore};
 use self::schedule::{SCHEDULE_HELP, Schedule};
-use super::args::{Connection, OutputArgs, seconds};
+use super::args::{Connection, OutputArgs, period_or_zero};
 use super::confirmation::ConfirmationArgs;
 use super::error::{Error, Result};
 use super::output::{Output, age, count, print_message, size, to_count};
@@ -29,6 +30,7 @@ use crate::backup::{
 };
 use crate::cluster::RetentionPolicy;
 use crate::error::Reason;
+use crate::net::Client;
 use crate::proto::admin::CreateBackupRequest;
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -48,6 +50,9 @@ pub(super) enum Command {
         /// of failing
         #[arg(long, requires = "place")]
         allow_inconsistent: bool,
+        /// Back up without --key-file although the nodes encrypt their data
+        #[arg(long, requires = "place")]
+        allow_plaintext: bool,
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
@@ -149,7 +154,7 @@ pub(super) struct Prune {
     keep: KeepArgs,
     /// Keep only this period of restore points, such as 12h or 7d; 0 deletes all. By default, all
     /// are kept
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = period_or_zero)]
     keep_points: Option<u32>,
     /// Delete only backups of this cluster; give its id as `backup list` shows it
     #[arg(long, value_name = "ID")]
@@ -164,8 +169,9 @@ pub(super) struct Prune {
 
 const INCONSISTENT: &str = "the backup is not a point-in-time snapshot: its shards were captured at different times, so it may contain only part of a transaction";
 
-const PRUNE_HELP: &str = "A backup is kept if any rule selects it, or if a restore point needs it. The rules apply separately to
-each cluster in the location, unless you select one with --cluster.
+const PRUNE_HELP: &str = "A backup is kept if any rule selects it, or if a restore point needs it. Unlike a schedule, this command
+also deletes manual backups. The rules apply separately to each cluster in the location, unless you
+select one with --cluster.
 Hours, days and weeks are in UTC. While a backup is running, unreferenced files are left for the
 next prune. Files that kvstore did not write are never removed.";
 
@@ -184,11 +190,17 @@ impl Command {
             Self::Create { place: None, name, form, connection, .. } => {
                 super::block_on(create_copy(name, &form, &connection, output))
             }
-            Self::Create { place: Some(place), name, allow_inconsistent, key, form, connection } => {
+            Self::Create { allow_plaintext: true, key, .. } if key.key_file.is_some() => Err(Error::Usage(
+                "--allow-plaintext would have no effect: the key file encrypts the backup".into(),
+            )),
+            Self::Create { place: Some(place), name, allow_inconsistent, allow_plaintext, key, form, connection } => {
                 let consistency =
                     if allow_inconsistent { Consistency::Preferred } else { Consistency::Required };
                 super::block_on(async {
                     let place = key.open(&place).await?;
+                    if key.key_file.is_none() && !allow_plaintext {
+                        check_unencrypted(&connection.client()).await?;
+                    }
                     create(&place, name, consistency, &form, &connection, output).await
                 })
             }
@@ -212,6 +224,24 @@ impl Command {
             Self::Schedule(schedule) => super::block_on(schedule.run(output)),
         }
     }
+}
+
+/// True if a command whose arguments already state the intent to delete should still ask.
+fn is_interactive(confirmation: &ConfirmationArgs) -> bool {
+    let has_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+    has_terminal && !confirmation.yes && !confirmation.dry_run
+}
+
+/// Fails if a node encrypts its data, which a backup without a key would expose.
+async fn check_unencrypted(client: &Client) -> Result<()> {
+    let nodes = super::encryption::request(client).await?.unwrap_or_default().nodes;
+    let Some(node) = nodes.iter().find(|node| super::encryption::encrypts(node)) else {
+        return Ok(());
+    };
+    Err(Error::Failed(format!(
+        "FAILED_PRECONDITION: {} encrypts its data, but the backup would be plaintext; add --key-file FILE (`head -c 32 /dev/urandom > FILE` creates a key), or --allow-plaintext",
+        node.node
+    )))
 }
 
 async fn create(
@@ -449,12 +479,12 @@ impl Prune {
             weekly: self.keep.weekly.unwrap_or_default(),
         };
         let points = self.keep_points.map(|seconds| Duration::from_secs(seconds.into()));
-        let keep = Retention { backups: keep, points };
+        let keep = Retention { backups: keep, points, is_schedule: false };
 
         let place = self.key.open(&self.place).await?;
         let cluster = self.selected_cluster(&place).await?;
-        let ConfirmationArgs { dry_run, yes } = self.confirmation;
-        if !dry_run && !yes {
+        let dry_run = self.confirmation.dry_run;
+        if is_interactive(&self.confirmation) {
             self.confirm(&place, cluster, keep).await?;
         }
 

@@ -232,6 +232,27 @@ impl ClockFile {
     }
 }
 
+/// Makes the first start of a restored node in `directory` treat the time since its data was copied as
+/// downtime. `stamps` has the stored time of each shard. A copy does not record how far a shard's clock
+/// was from the wall clock, so this assumes that they agreed. Performs blocking I/O.
+pub fn count_age_as_downtime(
+    fs: &dyn FileSystem,
+    directory: &Path,
+    cluster: Uuid,
+    stamps: &[(u32, Timestamp)],
+    wall: Timestamp,
+) -> io::Result<()> {
+    let wall = wall.as_millis();
+    let clock = |(shard, stamp): &(u32, Timestamp)| {
+        let stamp = stamp.as_millis();
+        (*shard, SavedClock { stamp, time: stamp, guess: wall.max(stamp), sync: None })
+    };
+
+    let shards = stamps.iter().filter(|it| it.1 != Timestamp::BEGINNING).map(clock).collect();
+    let file = ClockFile { version: VERSION, cluster, wall, shards, ..ClockFile::default() };
+    write_sealed(fs, directory, FILE, serde_json::to_vec(&file)?)
+}
+
 impl Node {
     /// Initializes the clock of a shard's replica that is about to start. `log_term` is the term of
     /// the last entry in its log.

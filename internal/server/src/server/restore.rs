@@ -11,9 +11,12 @@ use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
 use crate::cluster::{Capability, ShardGroups};
 use crate::config::{Config, Engine, NodeSettings};
+use crate::node::{CLOCKS, Downtime, count_age_as_downtime};
 use crate::prelude::*;
+use crate::storage;
 use crate::types::GENERATION_STRIDE;
 use crate::util::fs::{FileSystem, read_file, replace_file};
+use crate::util::time::{Clock as _, SystemClock};
 
 /// The file in a data directory that holds the users of a restored backup. The first start
 /// bootstraps the cluster with these users, and later starts do not need the file.
@@ -40,14 +43,19 @@ pub(super) fn write_users(
 }
 
 /// Verifies the backup in `path` and restores it into the configured data directory, which must be
-/// empty or missing. Performs blocking I/O.
+/// empty or missing. `age` says whether the time since the backup counts towards TTLs. Performs
+/// blocking I/O.
 ///
 /// # Errors
 ///
 /// When the backup is corrupt, its engine, mode or shard count contradicts the settings, the
 /// directory is not empty, or a write fails. A node refuses to start on a partially restored
 /// directory, and the next restore clears it.
-pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Error> {
+pub fn restore_node(
+    path: &Path,
+    settings: &NodeSettings,
+    age: Downtime,
+) -> Result<Manifest, Error> {
     let config = &settings.base;
     let fs = open_sources(settings, &[path.to_owned()])?;
     let manifest =
@@ -85,16 +93,25 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
+    let mut stamps = Vec::new();
     populate::fill(&fs, config, manifest.users.as_ref(), |environment, _| {
-        let install = |shard| {
-            environment
-                .install(&shard_directory(groups.id(shard).0), &path.join(shard_directory(shard)))
+        let install = |shard| -> storage::Result<()> {
+            let group = groups.id(shard).0;
+            environment.install(&shard_directory(group), &path.join(shard_directory(shard)))?;
+            stamps.push((group, environment.open(&shard_directory(group))?.clock()));
+            Ok(())
         };
         (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
     })?;
 
     let layout = Some(groups).filter(|it| it.generation() > 0 || it.layout.key_groups.is_some());
     Identity::restored(&*fs, directory, settings, layout, manifest.is_etcd_mode())?;
+    if age == Downtime::Counted {
+        let identity = Identity::read(&*fs, directory)?.expect("the identity was just written");
+        let cluster = identity.single_node_cluster().cluster;
+        count_age_as_downtime(&*fs, directory, cluster, &stamps, SystemClock.now())
+            .map_err(|error| Error::file("write", &directory.join(CLOCKS), error))?;
+    }
     populate::finish(directory)?;
     Ok(manifest)
 }

@@ -1,4 +1,4 @@
-//! A restore returns the newest archived data, or reports that newer data exists.
+//! A restore returns the newest archived data by default.
 
 use std::fs;
 
@@ -35,8 +35,9 @@ async fn recipe_for_a_lost_cluster_restores_the_writes_before_a_shutdown_and_res
         &format!("kvstore.backup.key-file={path}/key"),
     ])
     .await;
-    let (_, warning) = warned(archived.backup(&node, "restore", "--dry-run"));
-    assert!(warning.contains("newer than this backup; to restore it, add --newest"), "{warning}");
+    let plain = TestNode::start().await;
+    warned(archived.backup(&plain, "restore", ""));
+    assert_eq!(contents(&plain), expected);
 
     warned(archived.backup(&node, "restore", recipe()));
     assert_eq!(contents(&node), expected);

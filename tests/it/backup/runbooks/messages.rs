@@ -34,8 +34,8 @@ async fn newest_data_is_selected_in_a_shared_target() {
     let list = host.succeed(quoted(&error, "backup list"));
     let id = list.split_whitespace().rfind(|word| cluster.starts_with(word) && word.len() >= 8);
 
-    let options = quoted(&error, "--cluster").replace("ID", id.expect("the list shows the id"));
-    host.succeed(&format!("{restore} {options}"));
+    assert!(error.contains("select one with --cluster"), "{error}");
+    host.succeed(&format!("{restore} --cluster {}", id.expect("the list shows the id")));
     host.assert_recovered().await;
 }
 

@@ -62,7 +62,7 @@ async fn salvage_of_a_corrupt_log_keeps_the_newer_restore_point() {
     fs::write(path, log).expect("written");
     assert_needs_salvage(&host);
 
-    salvage(&mut host, "--newest");
+    salvage(&mut host, "--with users");
     host.assert_recovered().await;
 }
 
@@ -72,7 +72,7 @@ async fn salvage_adds_the_writes_after_the_last_restore_point() {
     host.succeed("kvstore backup schedule --continuous 0; kvstore put unarchived 3");
     corrupt_identity(&mut host);
 
-    salvage(&mut host, "--newest");
+    salvage(&mut host, "--with users");
     assert_eq!(host.succeed("kvstore get unarchived"), "3");
     host.assert_recovered().await;
 }

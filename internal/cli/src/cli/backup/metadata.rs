@@ -2,16 +2,19 @@
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use crate::access::Document;
-use crate::backup::{BackupManifest, BackupManifestExt as _, SavedSettings};
+use crate::backup::points::latest_users;
+use crate::backup::{BackupManifest, BackupManifestExt as _, BackupTarget, SavedSettings};
 use crate::cli::access::warn_pending_nodes;
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{count, print_message};
-use crate::net::Client;
+use crate::error::Reason;
+use crate::net::{Client, Failure};
 use crate::proto::admin::{
-    ContinuousBackup, EndRestoreRequest, RestoreMetadataRequest, SetContinuousBackupRequest,
-    WhoAmIRequest,
+    BackupRevocations, ContinuousBackup, EndRestoreRequest, RestoreMetadataRequest,
+    RestoreMetadataResponse, SetContinuousBackupRequest, WhoAmIRequest,
 };
 
 /// A value of `--with` and `--only`.
@@ -21,6 +24,55 @@ pub(super) enum Part {
     Users,
     /// The backup schedule and its retention rules
     Schedule,
+}
+
+/// The credentials that the backed-up cluster has revoked or disabled.
+pub(super) struct Revocations {
+    cluster: Uuid,
+    /// That cluster's newest known users.
+    latest: Document,
+}
+
+impl Revocations {
+    /// Reads them from the newest data in `target`, which may be newer than `restored`.
+    pub(super) async fn read(
+        target: &BackupTarget,
+        restored: &BackupManifest,
+        history: Option<&str>,
+    ) -> Result<Self> {
+        let latest = latest_users(target, restored, history).await?.unwrap_or_else(|| {
+            print_message(
+                "warning: later revocations are unknown, because the newest restore point is corrupt or the target has several histories; revoke those credentials again",
+            );
+            restored.users.clone().unwrap_or_default()
+        });
+        Ok(Self { cluster: restored.cluster, latest })
+    }
+
+    /// Applies them before a restore of selected keys, if the cluster is new. A cluster that is in use
+    /// has its own access rules, which such a restore never changes.
+    pub(super) async fn apply_to_new_cluster(self, client: &Client) -> Result<()> {
+        if !self.latest.has_revocations() {
+            return Ok(());
+        }
+
+        let revocations = Some(self.encode(true));
+        match send(client, &RestoreMetadataRequest { revocations, ..Default::default() }).await {
+            Ok(response) => warn_pending_nodes(&response.pending),
+            // A new cluster has only an admin.
+            Err(failure) if failure.reason == Reason::NotAllowed.as_str() => {}
+            Err(failure) => return Err(failure.into()),
+        }
+        Ok(())
+    }
+
+    fn encode(&self, live: bool) -> BackupRevocations {
+        let mut encoded = BackupRevocations::default();
+        encoded.access = self.latest.to_json();
+        encoded.cluster = self.cluster.to_string();
+        encoded.live = live;
+        encoded
+    }
 }
 
 /// What a restore does with the metadata of a backup.
@@ -43,23 +95,34 @@ impl MetadataPlan {
         source: &str,
         manifest: &BackupManifest,
         parts: &[Part],
+        revocations: Option<Revocations>,
     ) -> Result<Self> {
         let current = SavedSettings::of_cluster(client).await?;
         let mut plan = Self::default();
         plan.add_users(source, manifest.users.as_ref(), parts.contains(&Part::Users));
         plan.add_settings(source, manifest.settings(), &current, parts.contains(&Part::Schedule));
-        if plan.restored.is_empty() {
+        plan.request.revocations = revocations
+            .filter(|it| plan.request.access.is_some() || it.latest.has_revocations())
+            .map(|it| it.encode(false));
+        if plan.is_empty() {
             return Ok(plan);
         }
 
         let check = RestoreMetadataRequest { validate_only: true, ..plan.request.clone() };
-        match client.restore_metadata(check).await {
+        match send(client, &check).await {
+            Ok(response) if check.revocations.is_some() && !response.supports_revocations => Err(Error::Failed(
+                "the node runs an earlier release, which cannot keep credentials revoked; upgrade it first, or add --ignore-revocations".to_owned(),
+            )),
             Ok(_) => Ok(plan),
             Err(failure) if failure.is_unimplemented() => Err(Error::Failed(
-                "the node runs an earlier release, which cannot restore users or the schedule; upgrade it first".to_owned(),
+                "the node runs an earlier release, which cannot restore users, revocations or the schedule; upgrade it first".to_owned(),
             )),
             Err(failure) => Err(failure.into()),
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.restored.is_empty() && self.request.revocations.is_none()
     }
 
     fn add_users(&mut self, source: &str, saved: Option<&Document>, is_requested: bool) {
@@ -80,7 +143,7 @@ impl MetadataPlan {
             self.restored.push(("users", description));
         } else {
             let warning = format!(
-                "{description}; this cluster may accept certificates that were disabled or revoked; to restore the users, run `kvstore backup restore TARGET {source} --only users`"
+                "{description}; to restore the users, run `kvstore backup restore TARGET {source} --only users`"
             );
             self.left_out.push(("users", warning));
         }
@@ -130,18 +193,18 @@ impl MetadataPlan {
         client: &Client,
         end: Option<EndRestoreRequest>,
     ) -> Result<()> {
-        if self.restored.is_empty() {
+        if self.is_empty() {
             if let Some(end) = end {
                 client.end_restore(end).await?;
             }
             return Ok(());
         }
-        let result =
-            client.restore_metadata(RestoreMetadataRequest { end, ..self.request.clone() }).await;
+        let result = send(client, &RestoreMetadataRequest { end, ..self.request.clone() }).await;
         // Check even after a failure, because the users may have been replaced before it.
-        if self.request.access.is_some() && is_locked_out(client).await {
+        let changes_users = self.request.access.is_some() || self.request.revocations.is_some();
+        if changes_users && is_locked_out(client).await {
             print_message(
-                "your credential has no admin rights among the restored users; use an admin's credential from the backed-up cluster, or operator access",
+                "your credential has no admin rights after the restore; use another admin's credential, or operator access",
             );
         }
         warn_pending_nodes(&result?.pending);
@@ -151,7 +214,7 @@ impl MetadataPlan {
             request.settings = Some(settings);
             if let Err(failure) = client.set_continuous_backup(request).await {
                 print_message(&format!(
-                    "not restored: continuous backup ({failure}); to restore it, run `kvstore backup schedule --continuous {} --point-every {}`",
+                    "not restored: continuous backup ({failure}); to restore it, run `kvstore backup schedule --continuous {}s --point-every {}s`",
                     settings.retention_seconds, settings.interval_seconds
                 ));
             }
@@ -176,6 +239,13 @@ impl MetadataPlan {
             print_message(&format!("not restored: {warning}"));
         }
     }
+}
+
+async fn send(
+    client: &Client,
+    request: &RestoreMetadataRequest,
+) -> std::result::Result<RestoreMetadataResponse, Failure> {
+    client.restore_metadata_message(request).await
 }
 
 async fn is_locked_out(client: &Client) -> bool {

@@ -1,5 +1,6 @@
 //! `backup restore`: restores a backup, a restore point or a single-node copy.
 
+mod selection;
 mod source;
 
 use std::path::Path;
@@ -8,35 +9,38 @@ use std::sync::Arc;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
+use self::selection::KeySelection;
 use self::source::RestoreSource;
-use super::metadata::{MetadataPlan, Part};
-use super::{Bar, INCONSISTENT, KeyArgs, object, points, summary};
+use super::metadata::{MetadataPlan, Part, Revocations};
+use super::{Bar, INCONSISTENT, KeyArgs, is_interactive, object, points, summary};
 use crate::backup::points::RestoreTime;
 use crate::backup::{
-    self, Aging, BackupTarget, ConflictPolicy, LiveRestore, PrefixRestore, RestorePlan,
-    RestoreReport, VerifiedBackup,
+    self, Aging, BackupManifest, BackupTarget, ConflictPolicy, LiveRestore, PrefixRestore,
+    RestorePlan, RestoreReport, VerifiedBackup,
 };
 use crate::cli::args::{ConfigArgs, Connection, OutputArgs};
 use crate::cli::block_on;
 use crate::cli::confirmation::{ConfirmationArgs, Preview};
 use crate::cli::error::{Error, Result};
-use crate::cli::notation::{Notation, etcd_key};
+use crate::cli::notation::Notation;
 use crate::cli::output::{Output, count, print_message};
-use crate::command::etcd::notation;
 use crate::net::Client;
-use crate::proto::v1::ScanRequest;
+use crate::node::Downtime;
+use crate::proto::v1::{RangeRequest, ScanRequest};
 use crate::server;
 
 pub(super) const RESTORE_HELP: &str =
-    "The whole backup is verified before the first key is written. To resume an interrupted restore, run
-the same command again; the cluster rejects client requests until the restore completes.
+    "Without --name or --at, restores the newest data, whether it is in a backup or in a restore point.
+All of it is verified before the first key is written. To resume an interrupted restore, run the same
+command again; the cluster rejects client requests until the restore completes.
 
 --at needs continuous backup (`kvstore backup schedule --continuous`), and selects the last restore
 point at or before the time. `kvstore backup list` shows the restorable periods, and `kvstore events`
 the times of range deletes.
 
-Only keys, their history, indexes and quotas are restored by default, and the command lists what it left out.
-To replace a lost cluster, add --newest --with users,schedule.
+Keys, their history, indexes and quotas are restored, and the command lists what it left out. Keys whose
+TTL has elapsed are skipped, and revoked credentials stay revoked. To replace a lost cluster, add
+--with users,schedule.
 
 A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
 directory of a stopped node. The node configuration options apply only to this case.";
@@ -47,40 +51,36 @@ directory of a stopped node. The node configuration options apply only to this c
 pub(in crate::cli) struct Restore {
     /// Directory or URL that was given to `backup create`, or a single-node copy
     place: String,
-    /// Name of the backup; defaults to the last backup, without the restore points after it
+    /// Restore this backup, without the restore points after it
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Restore the state at this time, such as 2026-12-28T09:41:00Z, '5m ago' or latest
     #[arg(long, value_name = "TIME", value_parser = points::restore_time, conflicts_with = "name")]
     #[arg(group = "state")]
     at: Option<RestoreTime>,
-    /// Restore the newest data, whether it is in a backup or in a restore point
+    /// Restore the newest data, whether it is in a backup or in a restore point; this is the default
     #[arg(long, group = "state", conflicts_with = "name")]
     newest: bool,
-    /// With --at or --newest, use the data of this cluster; give its id as `backup list` shows it
-    #[arg(long, value_name = "ID", requires = "state")]
+    /// Use the data of this cluster; give its id as `backup list` shows it
+    #[arg(long, value_name = "ID", conflicts_with = "name")]
     cluster: Option<String>,
-    /// With --at or --newest, use the restore points of this history, if copies of the cluster share the target
-    #[arg(long, value_name = "ID", requires = "state")]
+    /// Use the restore points of this history, if copies of the cluster share the target
+    #[arg(long, value_name = "ID", conflicts_with = "name")]
     history: Option<String>,
-    /// Restore only keys with this prefix; the cluster does not have to be empty
-    #[arg(long, value_name = "TEXT", group = "part")]
-    prefix: Option<String>,
-    /// Like --prefix, for etcd mode: the prefix and --to are UTF-8, where \xNN stands for any byte
-    #[arg(long, value_name = "TEXT", group = "part", value_parser = etcd_key())]
-    etcd_prefix: Option<String>,
-    /// Like --prefix, but restore every key in the backup
-    #[arg(long, group = "part")]
-    all: bool,
-    /// Replace the prefix of the restored keys with this one
-    #[arg(long, value_name = "TEXT", requires = "part")]
-    to: Option<String>,
+    #[command(flatten)]
+    keys: KeySelection,
     /// How to handle keys that already exist
     #[arg(long, value_name = "HOW", default_value = "refuse", requires = "part")]
     existing: ConflictPolicyArg,
-    /// Subtract the backup's age from each TTL, and skip the keys that would have expired by now
+    /// Subtract the backup's age from each TTL, and skip the keys that have expired since; this is the default
     #[arg(long, conflicts_with_all = ["give_up", "only"])]
     count_age: bool,
+    /// Give each key the TTL that remained at the time of the backup, which revives expired keys
+    #[arg(long, conflicts_with_all = ["give_up", "only", "count_age"])]
+    pause_ttls: bool,
+    /// Let the cluster accept credentials that the backed-up cluster has revoked or disabled
+    #[arg(long, conflicts_with = "give_up")]
+    ignore_revocations: bool,
     #[command(flatten)]
     confirmation: ConfirmationArgs,
     /// Abort an interrupted restore and leave the cluster empty
@@ -128,10 +128,8 @@ impl From<ConflictPolicyArg> for ConflictPolicy {
 }
 
 impl Restore {
-    pub(super) fn run(mut self, output: &mut Output) -> Result<()> {
-        if self.etcd_prefix.is_some() {
-            self.prefix.clone_from(&self.etcd_prefix);
-            self.to = self.to.map(|to| notation::parse(to.as_bytes()));
+    pub(super) fn run(self, output: &mut Output) -> Result<()> {
+        if self.keys.is_etcd() {
             output.notation = Notation::Etcd;
         }
 
@@ -146,14 +144,7 @@ impl Restore {
             return self.restore_copy(output);
         }
 
-        if is_exact && self.prefix.as_deref() == Some("") {
-            return usage("--prefix is empty; to make every key match the backup, use --all");
-        }
-        if is_exact && self.to.as_deref() == Some("") && !self.all {
-            return usage(
-                "--to is empty, so --existing exact would delete every other key of the cluster; use --existing replace",
-            );
-        }
+        self.keys.check(is_exact)?;
         if is_exact {
             self.confirmation.require_terminal("overwrite and delete keys to match the backup")?;
         }
@@ -162,15 +153,17 @@ impl Restore {
 
     fn restore_copy(self, output: &mut Output) -> Result<()> {
         let options = [
-            ("--prefix", self.prefix.is_some()),
             ("--name", self.name.is_some()),
             ("--give-up", self.give_up),
             ("--at", self.at.is_some()),
             ("--newest", self.newest),
-            ("--count-age", self.count_age),
+            ("--cluster", self.cluster.is_some()),
+            ("--history", self.history.is_some()),
+            ("--ignore-revocations", self.ignore_revocations),
             ("--dry-run", self.confirmation.dry_run),
         ];
-        if let Some((option, _)) = options.iter().find(|(_, is_set)| *is_set) {
+        let given = options.into_iter().find_map(|(option, is_set)| is_set.then_some(option));
+        if let Some(option) = self.keys.first_option().or(given) {
             return Err(Error::Usage(format!(
                 "{} is a single-node copy, which can only be restored in full; omit {option}",
                 self.place
@@ -178,7 +171,12 @@ impl Restore {
         }
 
         let settings = self.config.load()?;
-        let manifest = server::restore_node(Path::new(&self.place), &settings)?;
+        if self.count_age && !settings.base.count_downtime {
+            let message = "--count-age would have no effect: kvstore.ttl.count-downtime is false";
+            return Err(Error::Usage(message.to_owned()));
+        }
+        let age = if self.pause_ttls { Downtime::Ignored } else { Downtime::Counted };
+        let manifest = server::restore_node(Path::new(&self.place), &settings, age)?;
 
         let directory = settings.base.storage.data_dir.display();
         let said = format!(
@@ -197,16 +195,26 @@ impl Restore {
 
         let source = match (self.at, &self.name) {
             (Some(time), _) => RestoreSource::at(target, time, cluster, None).await?,
-            (None, Some(name)) => return Ok(RestoreSource::backup(name.clone())),
-            (None, None) if self.newest => return RestoreSource::newest(target, cluster).await,
-            (None, None) => RestoreSource::backup(backup::newest(target).await?),
+            (None, Some(name)) => RestoreSource::backup(name.clone()),
+            (None, None) => RestoreSource::newest(target, cluster).await?,
         };
 
         let restores_keys = self.only.is_empty() && !self.give_up;
-        if restores_keys && matches!(self.at, None | Some(RestoreTime::Latest)) {
+        if restores_keys && self.at == Some(RestoreTime::Latest) {
             source.warn_of_newer_data(target).await;
         }
         Ok(source)
+    }
+
+    async fn revocations(
+        &self,
+        target: &BackupTarget,
+        restored: &BackupManifest,
+    ) -> Result<Option<Revocations>> {
+        if self.ignore_revocations || self.only == [Part::Schedule] {
+            return Ok(None);
+        }
+        Revocations::read(target, restored, self.history.as_deref()).await.map(Some)
     }
 
     async fn restore_cluster(&self, output: &mut Output) -> Result<()> {
@@ -218,12 +226,14 @@ impl Restore {
 
         // Plan first, so that a rejected part fails the command before the download.
         let client = self.connection.client();
-        let prefix = self.prefix.clone().or(self.all.then(String::new));
+        let part = self.keys.part(self.existing.into());
         let mut metadata = MetadataPlan::default();
-        if prefix.is_none() && !self.give_up {
+        if part.is_none() && !self.give_up {
             let manifest = source.manifest(&target).await?;
             let parts = if self.only.is_empty() { &self.with } else { &self.only };
-            metadata = MetadataPlan::new(&client, &source.options(), &manifest, parts).await?;
+            let revocations = self.revocations(&target, &manifest).await?;
+            metadata = MetadataPlan::new(&client, &source.options(), &manifest, parts, revocations)
+                .await?;
         }
 
         let mut object = source.describe();
@@ -257,16 +267,34 @@ impl Restore {
             print_message(INCONSISTENT);
         }
 
-        let is_full = prefix.is_none();
-        let report = match &prefix {
+        let report = match part.clone() {
             None => self.restore_all(&client, verified, &metadata).await?,
-            Some(prefix) => {
-                self.restore_prefix(&client, verified, prefix, &mut object, output).await?
+            Some(part) => {
+                if !self.confirmation.dry_run
+                    && let Some(revocations) = self.revocations(&target, &verified.contents).await?
+                {
+                    revocations.apply_to_new_cluster(&client).await?;
+                }
+                self.restore_prefix(&client, verified, part, &mut object, output).await?
             }
         };
 
+        let metadata = part.is_none().then_some(&metadata);
+        let summary = self.summarize(&report, metadata, &mut object);
+        self.form.done(output, &format!("{name}: {summary}"), &object)?;
+        output.finish()?;
+        self.check_result(source.kind(), &report, part.as_ref(), output.notation)
+    }
+
+    /// Describes a restore, and adds its numbers to the JSON `object`. A full restore has `metadata`.
+    fn summarize(
+        &self,
+        report: &RestoreReport,
+        metadata: Option<&MetadataPlan>,
+        object: &mut Value,
+    ) -> String {
         let mut parts = vec![count(report.keys, "key", "keys")];
-        if is_full {
+        if let Some(metadata) = metadata {
             let indexes = report.indexes;
             object["indexes"] = indexes.created.into();
             parts.extend((indexes.created > 0).then(|| count(indexes.created, "index", "indexes")));
@@ -278,10 +306,10 @@ impl Restore {
                 object["quotas"] = report.quotas.created.into();
                 parts.push(count(report.quotas.created, "quota", "quotas"));
             }
-            parts.extend(metadata.describe(&mut object));
+            parts.extend(metadata.describe(object));
 
             let rejected = [("indexes", indexes.left_out), ("quotas", report.quotas.left_out)];
-            metadata.report_left_out(&mut object, &rejected);
+            metadata.report_left_out(object, &rejected);
         }
         let numbers =
             [("deleted", report.deleted), ("kept", report.kept), ("unchanged", report.unchanged)];
@@ -295,14 +323,11 @@ impl Restore {
             parts.extend((number > 0).then(|| format!("{label} {number}")));
         }
         object["keys"] = report.keys.into();
-        object[if self.count_age { "expired" } else { "revived" }] = report.elapsed.into();
+        object[if self.pause_ttls { "revived" } else { "expired" }] = report.elapsed.into();
         object["dryRun"] = self.confirmation.dry_run.into();
 
         let verb = if self.confirmation.dry_run { "would restore" } else { "restored" };
-        self.form.done(output, &format!("{name}: {verb} {}", parts.join(", ")), &object)?;
-        output.finish()?;
-        self.warn(source.kind(), &report, prefix.as_deref(), output.notation);
-        Ok(())
+        format!("{verb} {}", parts.join(", "))
     }
 
     async fn restore_all(
@@ -311,7 +336,7 @@ impl Restore {
         verified: Arc<VerifiedBackup>,
         metadata: &MetadataPlan,
     ) -> Result<RestoreReport> {
-        let aging = Aging::new(&verified, self.count_age);
+        let aging = Aging::new(&verified, !self.pause_ttls);
         if self.confirmation.dry_run {
             return Ok(backup::preview_all(client, verified, aging, &*Bar::of_keys()).await?);
         }
@@ -329,17 +354,15 @@ impl Restore {
         &self,
         client: &Client,
         verified: Arc<VerifiedBackup>,
-        prefix: &str,
+        part: PrefixRestore,
         object: &mut Value,
         output: &mut Output,
     ) -> Result<RestoreReport> {
-        let to = self.to.as_deref().unwrap_or(prefix).to_owned();
-        if self.existing == ConflictPolicyArg::Replace {
-            self.confirm_replacement(client, &to, output.notation).await?;
+        if self.existing == ConflictPolicyArg::Replace && is_interactive(&self.confirmation) {
+            self.confirm_replacement(client, &part, output.notation).await?;
         }
 
-        let part = PrefixRestore { prefix: prefix.to_owned(), to, existing: self.existing.into() };
-        let aging = Aging::new(&verified, self.count_age);
+        let aging = Aging::new(&verified, !self.pause_ttls);
         let bar = Bar::of_keys();
         let restore = LiveRestore { backup: verified, part, aging, progress: bar.clone() };
 
@@ -358,11 +381,11 @@ impl Restore {
         }
 
         let action = format!(
-            "create {}, overwrite {} and delete {} under {} to match {}",
+            "create {}, overwrite {} and delete {}{} to match {}",
             count(plan.created.count, "key", "keys"),
             plan.overwritten.count,
             plan.deleted.count,
-            output.notation.quoted_key(&restore.part.to),
+            selection::describe(&restore.part.to, &restore.part, output.notation),
             restore.backup.name
         );
         let has_changes = plan.report.keys + plan.report.deleted > 0;
@@ -379,15 +402,12 @@ impl Restore {
     async fn confirm_replacement(
         &self,
         client: &Client,
-        to: &str,
+        part: &PrefixRestore,
         notation: Notation,
     ) -> Result<()> {
-        if self.confirmation.yes || self.confirmation.dry_run {
-            return Ok(());
-        }
-
         // A user may be allowed to write the keys, but not to read them.
-        let range = ScanRequest { prefix: Some(to.to_owned()), ..ScanRequest::default() };
+        let RangeRequest { prefix, start_key, end_key, .. } = part.destination();
+        let range = ScanRequest { prefix, start_key, end_key, ..ScanRequest::default() };
         let preview = Preview::of_keys(client, range).await.unwrap_or_default();
         if preview.is_empty() {
             return Ok(());
@@ -395,8 +415,8 @@ impl Restore {
 
         let keys = preview.amount(preview.found, "existing key", "existing keys");
         let action = format!(
-            "overwrite any of {keys} under {} that the backup has",
-            notation.quoted_key(to)
+            "overwrite any of {keys}{} that the backup has",
+            selection::describe(&part.to, part, notation)
         );
         self.confirmation.confirm(&action)
     }
@@ -427,34 +447,49 @@ impl Restore {
         Ok(())
     }
 
-    /// Warns about a result that the user may not expect.
-    fn warn(&self, source: &str, report: &RestoreReport, prefix: Option<&str>, notation: Notation) {
+    /// Explains a result that the user may not expect. Fails if the source has none of the selected
+    /// keys, because the newest data may already include the mistake that the user wants to undo.
+    fn check_result(
+        &self,
+        source: &str,
+        report: &RestoreReport,
+        part: Option<&PrefixRestore>,
+        notation: Notation,
+    ) -> Result<()> {
         if report.keys + report.kept + report.unchanged + report.leased + report.elapsed == 0 {
-            let under = prefix.filter(|prefix| !prefix.is_empty());
-            let under = under
-                .map(|prefix| format!(" under {}", notation.quoted_key(prefix)))
-                .unwrap_or_default();
-            print_message(&format!(
-                "warning: the {source} has no keys{under}; if they were deleted before it was made, choose an earlier one with --name or --at (see `kvstore events` and `kvstore backup list`)"
-            ));
-            if notation == Notation::Native && !under.is_ascii() {
-                print_message("in etcd mode, pass a UTF-8 prefix as --etcd-prefix");
+            let selected = part.map(|it| selection::describe(&it.prefix, it, notation));
+            let selected = selected.unwrap_or_default();
+            let hint = if notation == Notation::Native && !selected.is_ascii() {
+                "; in etcd mode, pass a UTF-8 prefix as --etcd-prefix"
+            } else {
+                ""
+            };
+            let message = format!(
+                "the {source} has no keys{selected}; if they were deleted before it was made, choose an earlier one with --name or --at (see `kvstore events` and `kvstore backup list`){hint}"
+            );
+
+            let is_expected =
+                self.confirmation.dry_run || self.existing == ConflictPolicyArg::Exact;
+            if !selected.is_empty() && !is_expected {
+                return Err(Error::Failed(format!("FAILED_PRECONDITION: {message}")));
             }
+            print_message(&format!("warning: {message}"));
         } else if report.keys + report.deleted + report.unchanged == 0 {
             print_message(&format!(
                 "warning: no key is restored, because every selected key of the {source} exists, is leased or has expired"
             ));
         }
 
-        let keys = count(report.elapsed, "key", "keys");
-        match (report.elapsed, self.count_age) {
-            (0, _) => {}
-            (_, true) => {
-                print_message(&format!("skipped {keys} whose TTL has elapsed since the {source}"));
-            }
-            (_, false) => print_message(&format!(
-                "warning: this restore revives {keys} whose TTL has elapsed since the {source}; --count-age skips such keys"
-            )),
+        if report.elapsed > 0 {
+            let keys = count(report.elapsed, "key", "keys");
+            print_message(&if self.pause_ttls {
+                format!("this restore revives {keys} whose TTL has elapsed since the {source}")
+            } else {
+                format!(
+                    "skipped {keys} whose TTL has elapsed since the {source}; --pause-ttls restores such keys"
+                )
+            });
         }
+        Ok(())
     }
 }
