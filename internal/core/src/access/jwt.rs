@@ -271,14 +271,19 @@ impl IssuerKeys {
                 "the JWT is malformed: its header requires an unsupported extension; make the issuer omit crit",
             );
         }
-        let key = self.keys.iter().find(|key| key.id() == kid.as_deref() && key.allows(&alg));
-        let Some(key) = key else {
+
+        // OpenID Connect requires a `kid` only if the issuer has several keys.
+        let may_omit_id = kid.is_none() && self.keys.len() == 1;
+        let is_named = |key: &Key| may_omit_id || key.id() == kid.as_deref();
+        let Some(key) = self.keys.iter().find(|key| is_named(key) && key.allows(&alg)) else {
             self.saw_unknown_key.store(true, Ordering::Relaxed);
             return Err(
                 "no key of the issuer matches the JWT's kid and algorithm; check jwks.json or kvstore.security.jwt.jwks-url",
             );
         };
         if !key.verifies(&alg, message.as_bytes(), signature) {
+            // Without a `kid`, a wrong signature is the only sign that the issuer has a new key.
+            self.saw_unknown_key.fetch_or(kid.is_none(), Ordering::Relaxed);
             return Err(
                 "the signature of the JWT is invalid; check the issuer's keys, and that the client sends the whole token",
             );

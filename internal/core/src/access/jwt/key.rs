@@ -39,7 +39,11 @@ impl Key {
 
         let mut decoding = DecodingKey::from_jwk(&jwk).ok()?;
         let mut algorithms = match &jwk.algorithm {
-            AlgorithmParameters::RSA(_) => RSA_ALGORITHMS.to_vec(),
+            AlgorithmParameters::RSA(key) => {
+                let (modulus, exponent) = (rsa_integer(&key.n)?, rsa_integer(&key.e)?);
+                decoding = DecodingKey::from_rsa_raw_components(&modulus, &exponent);
+                RSA_ALGORITHMS.to_vec()
+            }
             AlgorithmParameters::EllipticCurve(key) => match key.curve {
                 EllipticCurve::P256 => vec!["ES256"],
                 EllipticCurve::P384 => vec!["ES384"],
@@ -92,6 +96,13 @@ impl Key {
         });
         verified.unwrap_or(false)
     }
+}
+
+/// Decodes an integer and removes leading zeros, which the verifier rejects. An issuer that encodes
+/// signed integers, as Java's `BigInteger` does, puts a zero byte before every modulus.
+fn rsa_integer(text: &str) -> Option<Vec<u8>> {
+    let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
 }
 
 /// Decodes a coordinate and restores leading zeros. Half of all P-521 coordinates begin with a zero

@@ -59,6 +59,10 @@ impl Signer {
     fn sign(&self, claims: &Value) -> String {
         encode(&self.header(), claims, &self.private).expect("signed")
     }
+
+    fn sign_without_kid(&self) -> String {
+        encode(&Header::new(self.algorithm), &claims(), &self.private).expect("signed")
+    }
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -164,13 +168,13 @@ fn invalid_jwts_get_the_same_error_and_the_cause_is_logged() {
     let secret = EncodingKey::from_secret(signer.public["x"].as_str().expect("a text").as_bytes());
     let symmetric = Header { kid: Some("e".to_owned()), ..Header::new(Algorithm::HS256) };
     let symmetric = encode(&symmetric, &claims(), &secret.expect("a secret")).expect("signed");
-    let unnamed = encode(&Header::new(Algorithm::ES256), &claims(), &signer.private);
     let wrong = [
         (headed(json!({ "alg": "none", "kid": "e" })), "no key of the issuer"),
         (headed(json!({ "alg": "ES256", "kid": "f" })), "no key of the issuer"),
         (headed(json!({ "alg": "ES256", "kid": "e", "crit": ["exp"] })), "is malformed"),
         (symmetric, "no key of the issuer"),
-        (unnamed.expect("signed"), "no key of the issuer"),
+        (headed(json!({ "alg": "none" })), "no key of the issuer"),
+        (other.sign_without_kid(), "signature"),
         (other.sign(&claims()), "signature"),
         (format!("{}.{}.{}", part(0), text(claims().to_string().as_bytes()), "AA"), "signature"),
         (format!("{}.{}.", part(0), part(1)), "signature"),
@@ -202,6 +206,31 @@ fn invalid_jwts_get_the_same_error_and_the_cause_is_logged() {
     let leeway = signer.sign(&with("exp", (now - 20).into()));
     assert!(identify(&access, &leeway).is_ok(), "clocks differ");
     assert!(identify(&access, &right).is_ok());
+}
+
+#[test]
+fn jwt_without_kid_is_accepted_only_if_the_issuer_has_one_key() {
+    let (signer, next) = (Signer::elliptic("1"), Signer::elliptic("2"));
+    let token = signer.sign_without_kid();
+    assert!(identify(&access(&[&signer, &next]), &token).is_err());
+
+    let access = access(&[&signer]);
+    assert!(reads(&identify(&access, &token).expect("the only key"), "a/1"));
+    assert!(!access.take_unknown_key());
+
+    assert!(identify(&access, &next.sign_without_kid()).is_err());
+    assert!(access.take_unknown_key(), "the issuer may have rotated its key");
+}
+
+#[test]
+fn rsa_modulus_may_have_a_leading_zero() {
+    let mut signer = Signer::rsa("r");
+    let modulus = URL_SAFE_NO_PAD.decode(signer.public["n"].as_str().expect("a modulus"));
+    signer.public["n"] = text(&[vec![0], modulus.expect("Base64")].concat()).into();
+
+    let access = access(&[&signer]);
+    assert!(reads(&identify(&access, &signer.sign(&claims())).expect("valid"), "a/1"));
+    assert!(identify(&access, &Signer::rsa("r").sign(&claims())).is_err());
 }
 
 #[test]
