@@ -1,6 +1,7 @@
 //! Issues certificates and revocation lists with arbitrary properties.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use kvstore::util::time::{Clock as _, SystemClock};
@@ -74,7 +75,14 @@ impl Holder {
     }
 
     /// Returns a list in PEM that revokes `holders`, and is due for an update in the year `until`.
+    /// Each list has a higher number than the previous ones.
     pub(super) fn revoke(&self, holders: &[&Self], until: i32) -> String {
+        static NUMBER: AtomicU64 = AtomicU64::new(1);
+        self.list(holders, NUMBER.fetch_add(1, Ordering::Relaxed), 2020, until)
+    }
+
+    /// Like [`Self::revoke`], for a list with a given number that was issued in the year `from`.
+    pub(super) fn list(&self, holders: &[&Self], number: u64, from: i32, until: i32) -> String {
         let entry = |holder: &&Self| RevokedCertParams {
             serial_number: holder.parameters.serial_number.clone().expect("a serial number"),
             revocation_time: date_time_ymd(2020, 1, 1),
@@ -82,9 +90,9 @@ impl Holder {
             invalidity_date: None,
         };
         let list = CertificateRevocationListParams {
-            this_update: date_time_ymd(2020, 1, 1),
+            this_update: date_time_ymd(from, 1, 1),
             next_update: date_time_ymd(until, 1, 1),
-            crl_number: 1.into(),
+            crl_number: number.into(),
             issuing_distribution_point: None,
             revoked_certs: holders.iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,

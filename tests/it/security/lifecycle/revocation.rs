@@ -13,23 +13,26 @@ use super::pki::{Holder, admin, authority};
 use super::site::{Site, await_log, can_write, reload};
 use crate::support::process::Program;
 
-/// Issues a certificate without extensions, and revokes it in lists of both versions.
+/// Issues a certificate without extensions, and revokes it in lists of both versions. Before each of
+/// those, an empty list lifts the revocation.
 const OPENSSL: &str = r"
     printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=9\n' >config
     ca='openssl ca -config config -cert ca.crt -keyfile ca.key'
     touch index
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=openssl -keyout ca.key -out ca.crt
     openssl req -new -key tls.key -subj /CN=old | openssl x509 -req -CA ca.crt -CAkey ca.key -set_serial 200 -out tls.crt
-    $ca -gencrl -out none.pem
+    issue() { year=$1; shift; $ca -gencrl -crl_lastupdate ${year}0101000000Z $*; }
+    for year in 2001 2003 2005 2007 2009 2011; do issue $year -out none$year.pem; done
     $ca -revoke tls.crt
-    $ca -gencrl -out version1.pem
+    issue 2002 -out version1.pem
+    issue 2012 -out last.pem
     echo crlnumber=number >>config
     echo 01 >number
-    $ca -gencrl | openssl crl -text -out version2.pem
-    openssl crl -in version2.pem -outform DER -out version2.der
-    openssl base64 -A -in version2.der -out version2.base64
+    issue 2004 | openssl crl -text -out version2.pem
+    issue 2006 | openssl crl -outform DER -out version2.der
+    issue 2008 | openssl crl -outform DER | openssl base64 -A -out version2.base64
     printf '[scope]\nissuingDistributionPoint=critical,@point\n[point]\nonlyuser=TRUE\n' >>config
-    $ca -gencrl -crlexts scope -out users.pem
+    issue 2010 -crlexts scope -out users.pem
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,8 +42,8 @@ async fn lists_work_as_tools_and_editors_write_them() {
     holder.save(directory.path());
     let output = Command::new("sh").args(["-ec", OPENSSL]).current_dir(&directory).output();
     assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{output:?}");
-    let bytes = |name| std::fs::read(directory.path().join(name)).expect("a file");
-    let text = |name| String::from_utf8(bytes(name)).expect("text");
+    let bytes = |name: &str| std::fs::read(directory.path().join(name)).expect("a file");
+    let text = |name: &str| String::from_utf8(bytes(name)).expect("text");
     holder.pem = text("tls.crt");
 
     let site = Site::start(&[]);
@@ -48,11 +51,12 @@ async fn lists_work_as_tools_and_editors_write_them() {
     site.cli(&["user", "set", "old", "--role", "admin", "--certificate", "CN:old"]).done();
     let without_list = site.open(&site.server.grpc, &site.ca.issue(admin())).await;
 
-    let edited = format!("\u{feff}{}\u{feff}{}", text("none.pem"), text("version1.pem"))
+    let edited = format!("\u{feff}{}\u{feff}{}", text("none2011.pem"), text("last.pem"))
         .replace('\n', "\r\n");
     let files = ["version1.pem", "version2.pem", "version2.der", "version2.base64", "users.pem"];
-    for file in files.map(bytes).into_iter().chain([edited.into_bytes()]) {
-        site.install("ca.crl", bytes("none.pem")).await;
+    let files = files.map(bytes).into_iter().chain([edited.into_bytes()]);
+    for (file, year) in files.zip([2001, 2003, 2005, 2007, 2009, 2011]) {
+        site.install("ca.crl", bytes(&format!("none{year}.pem"))).await;
         let channel = site.open(&site.server.grpc, &holder).await;
         assert!(can_write(&channel).await);
 
@@ -62,6 +66,28 @@ async fn lists_work_as_tools_and_editors_write_them() {
         assert!(can_write(&without_list).await);
     }
     await_log(&site.server, &["ca.crl revokes", "CN=old", "serial C8"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_list_lifts_no_revocation_and_raises_an_alarm_also_after_a_restart() {
+    let mut site = Site::start(&[]);
+    let [early, late] = [(); 2].map(|()| site.ca.issue(admin()));
+    site.install("ca.crl", site.ca.list(&[&early, &late], 256, 2022, 3000)).await;
+
+    // The number decides, and then the date.
+    for (number, year) in [(255, 2023), (256, 2021), (256, 2022), (9, 2020)] {
+        site.install("ca.crl", site.ca.list(&[&early], number, year, 3000)).await;
+        assert!(!site.accepts(&late).await, "list {number} of {year}");
+    }
+
+    site = site.restart();
+    assert!(!site.accepts(&late).await);
+    await_log(&site.server, &["CN=root", "replaced in ca.crl by an older"]).await;
+    site.await_alarm("crl_mismatch", true).await;
+
+    site.install("ca.crl", site.ca.list(&[&early], 257, 2022, 3000)).await;
+    assert!(site.accepts(&late).await && !site.accepts(&early).await);
+    site.await_alarm("crl_mismatch", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

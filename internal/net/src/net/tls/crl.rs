@@ -8,8 +8,10 @@
 //!
 //! A list only ever denies access, so it applies even if its signer is unknown, as it does in etcd.
 //! That lets `ca.crt` and `ca.crl` change in either order. The signature shows that a list is intact,
-//! and that it may replace an earlier one.
+//! and that it may replace an earlier one. Only a newer list lifts a revocation, because an old list
+//! keeps its valid signature forever.
 
+use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -17,6 +19,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::asn1_rs::{Any, FromDer as _};
 use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::OID_X509_EXT_DELTA_CRL_INDICATOR;
 use x509_parser::revocation_list::CertificateRevocationList;
 
@@ -35,8 +38,16 @@ pub(super) struct RevocationList {
     signer: Option<Arc<PathCertificate>>,
     /// True if the list has belonged to a CA in `ca.crt`, its issuer or its direct subordinate.
     was_anchored: bool,
-    /// True if the list is from an earlier load, and is missing from `ca.crl`.
-    is_retained: bool,
+    /// Set if the list is from an earlier load.
+    retention: Option<Retention>,
+}
+
+/// The reason why a list applies although it is not in `ca.crl`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Retention {
+    Missing,
+    /// `ca.crl` has a list of the same key that is not newer.
+    RolledBack,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -47,6 +58,9 @@ struct Content {
     issuer_name: String,
     /// The authority key identifier.
     key_id: Option<Vec<u8>>,
+    /// The CRL number, which version 1 lacks.
+    number: Option<BigUint>,
+    this_update: Timestamp,
     next_update: Timestamp,
     serials: HashSet<Vec<u8>>,
 }
@@ -75,28 +89,33 @@ impl RevocationList {
         let parse = |der: &Vec<u8>| {
             let content = Arc::new(Content::parse(der)?);
             let signer = content.find_signer(&signers)?.cloned().map(Arc::new);
-            let list = Self { content, signer, was_anchored: false, is_retained: false };
+            let list = Self { content, signer, was_anchored: false, retention: None };
             Ok(Self { was_anchored: list.is_anchored(authorities), ..list })
         };
         lists.iter().map(parse).collect()
     }
 
-    /// Returns the `earlier` lists whose revocations would be lost with only the `current` lists.
+    /// Returns the `earlier` lists whose revocations would be lost with only the `current` lists, or
+    /// that are newer than those.
     pub(super) fn retain(
         earlier: &[Self],
         current: &[Self],
         authorities: &[PathCertificate],
     ) -> Vec<Self> {
-        let is_needed = |list: &&Self| {
+        let retained = |list: &Self| {
             // Whether the CA of a deeper intermediate is still trusted shows only in a client's chain.
             let is_trusted = authorities.is_empty()
                 || list.is_anchored(authorities)
                 || list.signer.is_some() && !list.was_anchored;
             let is_replaced = current.iter().any(|new| new.replaces(list, authorities));
-            is_trusted && !is_replaced && !list.content.serials.is_empty()
+            let is_rolled_back = current.iter().any(|new| new.is_of_same_key(list));
+
+            let retention = if is_rolled_back { Retention::RolledBack } else { Retention::Missing };
+            let matters = is_rolled_back || !list.content.serials.is_empty();
+            (is_trusted && !is_replaced && matters)
+                .then(|| Self { retention: Some(retention), ..list.clone() })
         };
-        let needed = earlier.iter().filter(is_needed);
-        needed.map(|list| Self { is_retained: true, ..list.clone() }).collect()
+        earlier.iter().filter_map(retained).collect()
     }
 
     /// True if the list revokes `certificate`.
@@ -118,13 +137,13 @@ impl RevocationList {
     /// Describes why the list applies although it does not match the files, if that is so.
     pub(super) fn mismatch(&self) -> Option<String> {
         let issuer = &self.content.label;
-        if self.is_retained {
-            Some(format!("the list of {issuer} is missing from ca.crl"))
-        } else if self.signer.is_none() {
-            Some(format!("the list of {issuer} is not signed by a key in ca.crt"))
-        } else {
-            None
-        }
+        let problem = match self.retention {
+            Some(Retention::Missing) => "is missing from ca.crl",
+            Some(Retention::RolledBack) => "was replaced in ca.crl by an older or equally old one",
+            None if self.signer.is_none() => "is not signed by a key in ca.crt",
+            None => return None,
+        };
+        Some(format!("the list of {issuer} {problem}"))
     }
 
     pub(super) fn to_saved(&self) -> SavedList {
@@ -138,7 +157,7 @@ impl RevocationList {
             Some(der) => Some(Arc::new(PathCertificate::parse(der)?)),
             None => None,
         };
-        Some(Self { content, signer, was_anchored: saved.was_anchored, is_retained: false })
+        Some(Self { content, signer, was_anchored: saved.was_anchored, retention: None })
     }
 
     fn has_name(&self, name: &str) -> bool {
@@ -154,17 +173,40 @@ impl RevocationList {
         })
     }
 
-    /// True if this list makes `earlier` obsolete. Lifting a revocation takes a verified list of the
-    /// same key, or of another key once the earlier key has left `ca.crt`.
+    fn has_same_name(&self, other: &Self) -> bool {
+        self.has_name(&other.content.issuer_name) || other.has_name(&self.content.issuer_name)
+    }
+
+    /// True if both lists are of the same CA and key, as far as the node can determine that.
+    fn is_of_same_key(&self, other: &Self) -> bool {
+        let has_same_key = match (&self.signer, &other.signer) {
+            (Some(own), Some(other)) => own.is_same_authority(other),
+            _ => self.content.key_id == other.content.key_id,
+        };
+        has_same_key && self.has_same_name(other)
+    }
+
+    /// True if this list makes `earlier` obsolete. Lifting a revocation takes a newer, verified list
+    /// of the same key, or of another key once the earlier key has left `ca.crt`.
     fn replaces(&self, earlier: &Self, authorities: &[PathCertificate]) -> bool {
         let may_lift = earlier.signer.as_ref().is_none_or(|signer| {
             let is_retired = !authorities.iter().any(|it| it.is_same_authority(signer));
             self.is_signed_by(signer) || self.signer.is_some() && is_retired
         });
 
-        let has_same_name = self.has_name(&earlier.content.issuer_name)
-            || earlier.has_name(&self.content.issuer_name);
-        has_same_name && (may_lift || self.content.serials.is_superset(&earlier.content.serials))
+        let (new, old) = (&self.content, &earlier.content);
+        let keeps_all = new.serials.is_superset(&old.serials);
+        if !self.is_of_same_key(earlier) {
+            // Each key may have its own sequence of numbers, so only the dates are comparable.
+            let lifts = may_lift && new.this_update >= old.this_update;
+            return self.has_same_name(earlier) && (keeps_all || lifts);
+        }
+
+        match new.issue_order(old) {
+            Ordering::Less => false,
+            Ordering::Equal => keeps_all,
+            Ordering::Greater => keeps_all || may_lift,
+        }
     }
 }
 
@@ -192,9 +234,19 @@ impl Content {
             label,
             issuer_name: comparable(parsed.issuer()),
             key_id,
+            number: parsed.crl_number().cloned(),
+            this_update: timestamp(parsed.last_update()),
             next_update: parsed.next_update().map_or(Timestamp::NEVER, timestamp),
             serials: serials.collect(),
         })
+    }
+
+    /// Orders two lists of one key from old to new: by CRL number (RFC 5280, section 5.2.3), and
+    /// then by date, because some tools write no number or always the same one.
+    fn issue_order(&self, other: &Self) -> Ordering {
+        let numbers = self.number.as_ref().zip(other.number.as_ref());
+        let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));
+        by_number.then(self.this_update.cmp(&other.this_update))
     }
 
     /// Returns the certificate whose key has signed the list, preferring one with the issuer's name.
