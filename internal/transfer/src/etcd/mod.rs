@@ -50,6 +50,7 @@ pub const MIGRATE_HELP: &str =
 the migration ends. The command never writes to etcd. It copies keys, history, leases, users and roles,
 and verifies all values before the cluster opens. After an interruption, run it again to start over.
 
+If etcd requires a login or a client certificate, the cluster must require authentication too.
 etcd's flags, such as --client-crl-file, do not carry over. Use --dry-run to list their equivalents first.
 
 With --from, the command follows etcd's changes. When it has caught up, disconnect the applications from
@@ -110,7 +111,7 @@ impl Migrate {
         } else {
             let cut_over = CutOver::new(self.yes, self.cut_over_file.clone())?;
             let (source, target) = self.connect().await?;
-            let protections = Box::pin(check_protections(&source, &target)).await?;
+            let protections = Box::pin(self.check_protections(&source, &target)).await?;
             // The operator can still act on the list before confirming the cut-over.
             if !self.yes {
                 print_protections(&protections);
@@ -142,7 +143,7 @@ impl Migrate {
             file.await?.dry_run()?
         } else {
             let (source, target) = self.connect().await?;
-            let protections = Box::pin(check_protections(&source, &target)).await?;
+            let protections = Box::pin(self.check_protections(&source, &target)).await?;
             let dry_run = Box::pin(migration::dry_run(&source, &target, self.users, list));
             Summary { protections, ..dry_run.await? }
         };
@@ -186,8 +187,13 @@ impl Migrate {
         target.check_empty()?;
         Ok(target)
     }
-}
 
-async fn check_protections(source: &Source, target: &Target) -> Result<Vec<Protection>> {
-    Observations::of_source(source).await.compare(target).await
+    /// Fails if the cluster would expose etcd's keys. Returns the other protections that it may lack.
+    async fn check_protections(&self, source: &Source, target: &Target) -> Result<Vec<Protection>> {
+        let observations = Observations::of_source(source).await;
+        if observations.requires_credentials() {
+            self.users.require_secured(target)?;
+        }
+        Ok(observations.compare(target))
+    }
 }

@@ -79,7 +79,7 @@ impl<'a> OfflineMigration<'a> {
         }
 
         let source = snapshot.access()?;
-        summary.protections = Observations::of_file(source.is_enabled).compare(target).await?;
+        summary.protections = Observations::of_file(source.is_enabled).compare(target);
 
         let access = AccessPlan::new(&source, target, users).await?;
         access.describe(&mut summary);
@@ -87,7 +87,6 @@ impl<'a> OfflineMigration<'a> {
     }
 
     pub(super) fn dry_run(mut self) -> Result<Summary> {
-        self.access.check_protection()?;
         if self.is_final {
             self.summary.omitted.extend(self.snapshot.check_history(self.target)?);
         }
@@ -95,8 +94,6 @@ impl<'a> OfflineMigration<'a> {
     }
 
     pub(super) async fn migrate(mut self) -> Result<Summary> {
-        self.access.check_protection()?;
-
         let base = if self.is_final { self.snapshot.base() } else { Revision::MAX };
         let mut loader = Loader::begin(self.target, HistoryFilter::new(self.target, base)).await?;
         self.load(&mut loader).await.map_err(|error| left_closed(&error))?;

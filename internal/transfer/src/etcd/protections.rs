@@ -10,9 +10,7 @@ use super::dial::Session;
 use super::handshakes::{CIPHERS, rejects_cipher, requires_certificate, requires_tls13};
 use super::source::Source;
 use super::target::Target;
-use crate::error::Result;
 use crate::output::print_message;
-use crate::proto::admin::GetConfigRequest;
 
 /// The protections that a client cannot observe, with their equivalents.
 const UNOBSERVABLE: [(&str, &str); 7] = [
@@ -97,15 +95,20 @@ impl Observations {
         }
     }
 
+    /// True if etcd rejects clients without a login or a certificate, or hides whether it does.
+    pub(super) fn requires_credentials(&self) -> bool {
+        // Without TLS and without a login, the command's own reads prove that etcd is open.
+        let is_unknown = self.tls.is_some()
+            && self.authentication.is_none()
+            && self.client_certificates.is_none();
+        self.authentication == Some(true) || self.client_certificates == Some(true) || is_unknown
+    }
+
     /// Compares etcd with the settings of one node. The detected protections come first.
-    pub(super) async fn compare(&self, target: &Target) -> Result<Vec<Protection>> {
-        let settings = target.client().get_config(GetConfigRequest {}).await?.values;
-        let setting = |key: &str| {
-            settings.iter().find(|setting| setting.key == key).map_or("", |it| it.value.as_str())
-        };
-        let is_secured = !setting("kvstore.security.dir").is_empty()
-            && setting("kvstore.security.required") == "true";
-        let needs_certificates = setting("kvstore.security.client-certificates") == "required";
+    pub(super) fn compare(&self, target: &Target) -> Vec<Protection> {
+        let is_secured = target.is_secured();
+        let needs_certificates =
+            target.setting("kvstore.security.client-certificates") == "required";
 
         let mut protections = Vec::new();
         let mut list = |is_used: Option<bool>, etcd, kvstore| {
@@ -146,7 +149,7 @@ impl Observations {
         }
 
         protections.sort_by_key(|protection| !protection.detected);
-        Ok(protections)
+        protections
     }
 }
 

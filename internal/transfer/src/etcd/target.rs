@@ -9,7 +9,9 @@ use crate::backup::etcd_mode_of;
 use crate::command::etcd::Revision;
 use crate::error::{Error, Result};
 use crate::net::Client;
-use crate::proto::admin::{BeginRestoreRequest, EndMigrationRequest, GetEtcdModeResponse};
+use crate::proto::admin::{
+    BeginRestoreRequest, ConfigValue, EndMigrationRequest, GetConfigRequest, GetEtcdModeResponse,
+};
 use crate::proto::etcd::mvccpb::KeyValue;
 
 /// A cluster in etcd mode.
@@ -17,6 +19,8 @@ pub(super) struct Target {
     client: Client,
     /// The cluster's state when the command started.
     state: GetEtcdModeResponse,
+    /// The settings of one node.
+    settings: Vec<ConfigValue>,
 }
 
 /// A key or value that exceeds a limit of the cluster.
@@ -39,7 +43,20 @@ impl Target {
                 "the cluster is not in etcd mode, which is chosen when a cluster is created; start a new one with `kvstore serve --etcd`",
             ));
         }
-        Ok(Self { client, state })
+
+        let settings = client.get_config(GetConfigRequest {}).await?.values;
+        Ok(Self { client, state, settings })
+    }
+
+    /// Returns the value of a setting, which is empty if the node lacks the setting.
+    pub(super) fn setting(&self, key: &str) -> &str {
+        self.settings.iter().find(|setting| setting.key == key).map_or("", |it| &it.value)
+    }
+
+    /// True if the cluster rejects clients without credentials.
+    pub(super) fn is_secured(&self) -> bool {
+        !self.setting("kvstore.security.dir").is_empty()
+            && self.setting("kvstore.security.required") == "true"
     }
 
     pub(super) const fn client(&self) -> &Client {

@@ -216,7 +216,7 @@ func TestSecurityMigrationNamesProtections(t *testing.T) {
 		"kvstore.security.client-certificates=required": {"--tls-min-version"},
 	} {
 		p.nodes = cluster.Start(t, cluster.Kvstore, cluster.Options{Security: p.directory, Settings: []string{setting}})
-		p.expectDetected(live+" --yes", lost...)
+		p.expectDetected(live+" --yes --skip-users", lost...)
 	}
 }
 

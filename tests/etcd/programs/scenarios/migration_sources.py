@@ -196,7 +196,9 @@ def users(bed: Testbed, etcd: Path | None) -> None:
     file = bed.home / "guarded.db"
     root("snapshot", "save", str(file))
     expect_failure(unsecured.kvstore("etcd", "migrate", f"--from-snapshot={file}"), "etcd requires authentication")
-    summary = json.loads(output(unsecured.kvstore(*live, "--from-user=copier", "--yes", "--output=json")))
+    for user in ["root", "copier"]:
+        expect_failure(unsecured.kvstore(*live, f"--from-user={user}", "--yes"), "etcd requires authentication")
+    summary = json.loads(output(unsecured.kvstore(*live, "--from-user=copier", "--yes", "--skip-users", "--output=json")))
     expect(subjects(summary), ["users and roles"], "the omissions without the role root")
     expect(len(events(unsecured, 2)), 5, "the history without a snapshot")
 

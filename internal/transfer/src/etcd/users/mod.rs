@@ -20,18 +20,29 @@ use crate::proto::admin::{
 
 const MARKER_ROLE: &str = "migrating-from-etcd";
 
-const UNPROTECTED: &str = "etcd requires authentication, but the cluster does not, so every client could read and write all keys; set kvstore.security.dir";
+const UNPROTECTED: &str = "etcd requires authentication, but the cluster does not, so every client could read and write all keys; set kvstore.security.dir and leave kvstore.security.required on, or accept that with --skip-users";
 
 /// Options for etcd's users.
 #[derive(Clone, Copy, clap::Args)]
 pub(super) struct UserArgs {
-    /// Do not migrate users and roles
+    /// Do not migrate users and roles, and accept a cluster without authentication
     #[arg(long)]
     pub(super) skip_users: bool,
     /// Let a client certificate authenticate the migrated user whose name is its common name, as
     /// etcd's --client-cert-auth does
     #[arg(long, conflicts_with = "skip_users")]
     bind_common_names: bool,
+}
+
+impl UserArgs {
+    /// Fails if `target` would expose the keys of an etcd with authentication to all clients, unless
+    /// the operator has accepted that.
+    pub(super) fn require_secured(self, target: &Target) -> Result<()> {
+        if target.is_secured() || self.skip_users {
+            return Ok(());
+        }
+        Err(precondition(UNPROTECTED))
+    }
 }
 
 /// The users and roles of etcd.
@@ -51,8 +62,6 @@ pub(super) struct AccessPlan {
     roles: BTreeMap<String, Role>,
     users: BTreeMap<String, PlannedUser>,
     omitted: Vec<Omission>,
-    /// True if only etcd requires authentication.
-    is_unprotected: bool,
 }
 
 struct PlannedUser {
@@ -68,6 +77,9 @@ impl AccessPlan {
         target: &Target,
         args: UserArgs,
     ) -> Result<Self> {
+        if source.is_enabled {
+            args.require_secured(target)?;
+        }
         if source.users.is_empty() && source.roles.is_empty() {
             return Ok(Self::default());
         }
@@ -77,9 +89,6 @@ impl AccessPlan {
 
         Ok(match existing_access(target.client()).await? {
             Some(existing) => translate::translate(source, existing, args.bind_common_names),
-            None if source.is_enabled => {
-                Self { is_unprotected: true, ..Self::omitting(UNPROTECTED) }
-            }
             None => Self::omitting("neither etcd nor the cluster requires authentication"),
         })
     }
@@ -91,14 +100,6 @@ impl AccessPlan {
 
     pub(super) fn has_users(&self) -> bool {
         !self.users.is_empty()
-    }
-
-    /// Fails if the migration would expose protected keys to all clients.
-    pub(super) fn check_protection(&self) -> Result<()> {
-        if self.is_unprotected {
-            return Err(precondition(&format!("{UNPROTECTED}, or accept that with --skip-users")));
-        }
-        Ok(())
     }
 
     pub(super) fn describe(&self, summary: &mut Summary) {
