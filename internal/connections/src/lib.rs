@@ -25,8 +25,10 @@ pub mod workers;
 use kvstore_internal_api as api;
 use kvstore_internal_api::prelude;
 use kvstore_internal_config as config;
-use kvstore_internal_core::{access, cluster, telemetry};
-use kvstore_internal_db::{budget, node, raft, tasks};
+#[cfg(test)]
+use kvstore_internal_core::cluster;
+use kvstore_internal_core::{access, telemetry};
+use kvstore_internal_db::{budget, raft, tasks};
 use kvstore_internal_net::{net, proto};
 use kvstore_internal_peers as peers;
 use kvstore_storage::util;

@@ -49,7 +49,6 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use self::expiry::{ExpiryNotice, Urgency};
-use self::issuers::IssuerPolicy;
 use self::jwks::KeyFetcher;
 use self::key_source::KeySource;
 use self::rejections::RejectionLog;
@@ -61,7 +60,7 @@ use crate::access::{
 use crate::api::{CertificateExpiry, ClientCertificate, certificate_id};
 use crate::config::{ClientCertificates, NodeSettings};
 use crate::net::tls::{
-    CA, CERTIFICATE, ClientVerifier, ClusterSecrets, Files, ISSUER_CA, ISSUER_KEYS,
+    CA, CERTIFICATE, ClientVerifier, ClusterSecrets, Files, ISSUER_CA, ISSUER_KEYS, ISSUER_TOKEN,
     InheritedSecurity, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, Revocable,
     SECRET, SecurityDirError, Trust, TrustWatch, channel_key, common_name, facts,
 };
@@ -137,7 +136,6 @@ pub struct Tls {
     watched: Mutex<DirectoryWatch>,
     gauges: Gauges,
     rejections: RejectionLog,
-    issuers: IssuerPolicy,
     requires_certificates: bool,
     /// The longest time for which a call can run.
     deadline_max: Duration,
@@ -236,6 +234,7 @@ impl Tls {
         let key_source = KeySource::new(config)?;
 
         let (saved, inherited) = SavedState::open(config)?;
+        check_token(&security.current(), &key_source).map_err(|unfit| refuse(unfit.to_string()))?;
         let checked = check_successor(&used, &inherited, &security, &key_source);
         security.exchange(checked.map_err(|unfit| refuse(format!("{unfit}; {}", saved.remedy())))?);
         let ports = Ports::new(&security.current()).map_err(refuse)?;
@@ -261,7 +260,6 @@ impl Tls {
             watched: Mutex::new(watched),
             gauges: Gauges::new(metrics),
             rejections: RejectionLog::default(),
-            issuers: IssuerPolicy::new(settings.unfit_issuers),
             requires_certificates: settings.client_certificates == ClientCertificates::Required,
             deadline_max: config.limits.deadline_max,
         };
@@ -270,7 +268,6 @@ impl Tls {
                 "is missing or empty; kvstore.security.client-certificates: required needs it";
             return Err(refuse(format!("{}: {why}", tls.directory.join(CA).display())));
         }
-        tls.apply_issuer_policy();
 
         tls.warn_world_readable();
         tls.report_expiry(SystemClock.now());
@@ -355,7 +352,6 @@ impl Tls {
             return Ok(Some((Either::Left(stream), arrived)));
         }
 
-        self.apply_issuer_policy();
         let trust = TrustWatch::new(&self.security);
         let verifier = ClientVerifier::new(&self.security.current());
         let ports = self.ports.load_full();
@@ -422,7 +418,6 @@ impl Tls {
             names: facts.names.into_iter().chain(subject).collect(),
         });
         let connection = self.connection(address, channel, certificate);
-        self.check_issuer(verifier, &connection, is_peer)?;
         if let Some(leaf) = verifier.certificate() {
             connection.set_certificate_id(certificate_id(leaf).map_err(io::Error::other)?);
         }
@@ -547,6 +542,7 @@ impl Tls {
 
         let inherited = InheritedSecurity::of(&self.security.current());
         let checked = check_successor(files, &inherited, &self.security, &self.key_source)?;
+        check_token(&checked, &self.key_source)?;
         let facts = checked.facts();
         let issuer = self.key_source.read(&checked);
         issuer.map_err(|why| SecurityDirError { path: self.directory.join(ISSUER_KEYS), why })?;
@@ -568,19 +564,13 @@ impl Tls {
         }
         // A list that revokes the certificate in use must load, so check only a new certificate.
         if self.security.expected().peer_certificates && facts != self.security.current().facts() {
-            let rejected = |why: &str| unfit(&format!("would be rejected by peers: {why}"));
-            let own = Trust::verify_own(&checked).map_err(|why| rejected(&why.to_string()))?;
-            if let Some(defect) = own.unfit_issuer
-                && Trust::of(&self.security.current()).rejects_unfit()
-            {
-                return Err(rejected(&defect));
-            }
+            Trust::verify_own(&checked)
+                .map_err(|why| unfit(&format!("would be rejected by peers: {why}")))?;
         }
 
         let ports = Ports::new(&checked).map_err(|why| unfit(&why))?;
         self.ports.store(Arc::new(ports));
         self.security.exchange(checked);
-        *self.issuers.tolerated.lock() = None;
         Ok(())
     }
 
@@ -627,7 +617,7 @@ impl Tls {
 
     /// Warns about world-readable secret files.
     fn warn_world_readable(&self) {
-        for name in [KEY, SECRET] {
+        for name in [KEY, SECRET, ISSUER_TOKEN] {
             let path = self.directory.join(name);
             if is_open(&path) {
                 logging::warn!("every user of this machine can read {}", path.display());
@@ -652,6 +642,15 @@ fn check_successor(
         return Err(SecurityDirError { path: ISSUER_CA.into(), why: why.to_owned() });
     }
     Ok(checked)
+}
+
+/// Rejects a `jwks-token` that would be unused, or sent in plaintext.
+fn check_token(files: &NodeFiles, key_source: &KeySource) -> Result<(), SecurityDirError> {
+    if files.issuer_token().is_some() && !key_source.is_https() {
+        let why = "is sent only over TLS; set kvstore.security.jwt.jwks-url to an https:// URL, or delete the file";
+        return Err(SecurityDirError { path: ISSUER_TOKEN.into(), why: why.to_owned() });
+    }
+    Ok(())
 }
 
 /// True if every user can read the file at `path`.

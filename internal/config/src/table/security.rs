@@ -1,8 +1,8 @@
 //! Keys for TLS and authentication.
 
 use super::{key, word};
+use crate::ClientCertificates;
 use crate::keys::{Key, Kind};
-use crate::{ClientCertificates, UnfitIssuers};
 
 /// The allowed format of the JWT settings.
 const CLAIM: &str = "at most 512 characters without spaces";
@@ -36,9 +36,9 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "kvstore.security.unfit-issuers",
-        "auto",
-        "whether certificates are rejected (reject) or only raise an alarm (report) if their issuer has expired, is not valid yet or may not issue certificates; auto rejects them unless the cluster was created before release 0.6.0",
-        Kind::Word(UnfitIssuers::WORDS, |s, v| s.unfit_issuers = word(UnfitIssuers::from_word(v))),
+        "reject",
+        "certificates are always rejected if their issuer has expired, is not valid yet or may not issue certificates; both values mean that",
+        Kind::Word(&["reject", "auto"], |_, _| {}),
     ),
     key(
         "kvstore.security.jwt.issuer",

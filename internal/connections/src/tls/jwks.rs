@@ -6,6 +6,8 @@
 //! * Keys that could not be confirmed for [`STALE_MAX`] are discarded, because the issuer may have
 //!   revoked them. Without keys, JWTs get NOT_SERVING.
 //! * Only HTTPS is allowed, except on loopback. Redirects are not followed.
+//! * `jwks-token` is sent only over HTTPS, and only to the configured URL. Kubernetes' API server
+//!   requires such a token.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +24,7 @@ use tokio::time::{Instant, timeout};
 use crate::access::{Access, Issuer, IssuerKeys};
 use crate::http_client::{self, HttpConnection};
 use crate::net::Endpoint;
-use crate::net::tls::NodeSecurity;
+use crate::net::tls::{ISSUER_TOKEN, NodeSecurity};
 use crate::tasks::spawn_blocking;
 
 /// How often the keys are fetched. This bounds how long a key that the issuer removed stays valid.
@@ -71,10 +73,17 @@ impl JwksUrl {
         Ok(Self { uri, endpoint })
     }
 
+    pub(super) fn is_secure(&self) -> bool {
+        self.endpoint.is_secure()
+    }
+
     /// Returns the body of a successful GET.
     async fn get(&self, security: &NodeSecurity) -> Result<Bytes, String> {
-        let tls = if self.endpoint.is_secure() {
-            let files = security.current();
+        let files = security.current();
+        let token = files.issuer_token().filter(|_| self.is_secure());
+
+        let tls = if self.is_secure() {
+            let files = Arc::clone(&files);
             let tls = spawn_blocking(move || files.issuer_client()).await;
             Some(tls.map_err(|error| error.to_string())??)
         } else {
@@ -83,10 +92,12 @@ impl JwksUrl {
         let stream = http_client::dial(&self.endpoint, tls).await.map_err(|it| it.to_string())?;
         let mut connection = HttpConnection::open(stream).await.map_err(|it| it.to_string())?;
 
-        let request = http_client::request(Method::GET, &self.uri)
-            .header(header::ACCEPT, "application/jwk-set+json, application/json")
-            .body(Bytes::new())
-            .map_err(|error| error.to_string())?;
+        let mut request = http_client::request(Method::GET, &self.uri)
+            .header(header::ACCEPT, "application/jwk-set+json, application/json");
+        if let Some(token) = token {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request.body(Bytes::new()).map_err(|error| error.to_string())?;
         let response = connection.send(request).await.map_err(|error| error.to_string())?;
 
         match response.status() {
@@ -94,6 +105,9 @@ impl JwksUrl {
             status if status.is_redirection() => {
                 Err(format!("the response is a redirect ({status}); use the final URL"))
             }
+            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Err(format!(
+                "the response has status {status}; put a token that may read this URL into {ISSUER_TOKEN} in kvstore.security.dir"
+            )),
             status => Err(format!("the response has status {status}")),
         }
     }

@@ -31,6 +31,11 @@ impl KeySource {
         Ok(Self::Url(issuer, Box::new(url)))
     }
 
+    /// True if the keys are fetched over a connection that may carry `jwks-token`.
+    pub(super) fn is_https(&self) -> bool {
+        matches!(self, Self::Url(_, url) if url.is_secure())
+    }
+
     /// Parses `jwks.json`, or returns `None` if the keys do not come from that file. A missing or
     /// empty file has no keys, so it revokes all JWTs.
     pub(super) fn read(&self, files: &NodeFiles) -> Result<Option<IssuerKeys>, String> {

@@ -45,7 +45,7 @@ impl RejectionLog {
 
 /// Limits the messages of one kind.
 #[derive(Default)]
-pub(super) struct RateLimit(Mutex<Window>);
+struct RateLimit(Mutex<Window>);
 
 #[derive(Default)]
 struct Window {
@@ -55,7 +55,7 @@ struct Window {
 
 impl RateLimit {
     /// If `message` may be logged, returns the number of messages suppressed since the last one.
-    pub(super) fn admit(&self, message: String) -> Option<u64> {
+    fn admit(&self, message: String) -> Option<u64> {
         let mut window = self.0.lock();
         window.logged.retain(|(_, time)| time.elapsed() < INTERVAL);
         if window.logged.len() == MESSAGES_MAX || window.logged.iter().any(|it| it.0 == message) {

@@ -10,6 +10,7 @@
 //! | `token` | - | a bearer token |
 //! | `jwks.json` | the keys of the trusted JWT issuer | - |
 //! | `jwks-ca.crt` | CAs trusted for the issuer's JWKS URL; the system CAs if absent | - |
+//! | `jwks-token` | a bearer token for the issuer's JWKS URL | - |
 //!
 //! The file names match those of mounted Kubernetes secrets. A directory is first read in full
 //! ([`Files`]), and then validated for a node ([`NodeFiles`]) or a client ([`CallerSecurity`]).
@@ -71,6 +72,9 @@ pub const ISSUER_KEYS: &str = "jwks.json";
 #[doc(hidden)]
 pub const ISSUER_CA: &str = "jwks-ca.crt";
 
+/// Name of the file with the bearer token for the JWT issuer's JWKS URL.
+pub const ISSUER_TOKEN: &str = "jwks-token";
+
 /// A snapshot of the files in a security directory. Missing files are `None`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Files {
@@ -78,6 +82,7 @@ pub struct Files {
     revocations: Option<Vec<u8>>,
     issuer_keys: Option<Vec<u8>>,
     issuer_ca: Option<Vec<u8>>,
+    issuer_token: Option<Vec<u8>>,
 }
 
 impl fmt::Debug for Files {
@@ -94,6 +99,7 @@ impl Files {
             revocations: read_file(directory, REVOCATIONS)?,
             issuer_keys: read_file(directory, ISSUER_KEYS)?,
             issuer_ca: read_file(directory, ISSUER_CA)?,
+            issuer_token: read_file(directory, ISSUER_TOKEN)?,
         })
     }
 
@@ -117,6 +123,22 @@ impl Files {
         let Some(KeyPair { chain, key }) = self.common.key_pair()? else { return Ok(None) };
         let facts = facts(&chain[0]).map_err(|why| self.file_error(CERTIFICATE, why))?;
         Ok(Some(Identity { chain, key, facts }))
+    }
+
+    /// Parses `jwks-token`. Returns `None` if the file is missing.
+    fn issuer_token(&self) -> Result<Option<String>, SecurityDirError> {
+        let Some(file) = &self.issuer_token else { return Ok(None) };
+        let lines = secret_lines(file).map_err(|why| self.file_error(ISSUER_TOKEN, why))?;
+
+        match &lines[..] {
+            [(_, token)] if token.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                Ok(Some(token.clone()))
+            }
+            _ => Err(self.file_error(
+                ISSUER_TOKEN,
+                "must contain a single token of printable ASCII characters",
+            )),
+        }
     }
 
     fn file_error(&self, name: &str, why: impl fmt::Display) -> SecurityDirError {

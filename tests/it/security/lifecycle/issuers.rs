@@ -49,23 +49,29 @@ async fn new_cluster_rejects_unfit_issuers_and_logs_each_cause_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tolerated_issuer_is_reported() {
-    let site = Site::start(&["kvstore.security.unfit-issuers=report"]);
+async fn cluster_from_before_0_6_0_rejects_and_reports_unfit_issuers() {
+    let site = Site::start(&["kvstore.cluster.version-max=5"]);
     let mut unlisted = authority("middle");
     unlisted.key_usages = vec![KeyUsagePurpose::CrlSign];
-    assert!(site.accepts(&site.ca.issue(unlisted).issue_chain(admin())).await);
+    assert!(!site.accepts(&site.ca.issue(unlisted).issue_chain(admin())).await);
+
+    let ca = flawed(|it| it.is_ca = IsCa::ExplicitNoCa);
+    site.trust(&[&ca.pem]).await;
+    assert!(!site.accepts(&ca.issue(admin())).await);
     site.await_alarm("unfit_issuer", true).await;
 
-    let ca = expired();
-    site.trust(&[&ca.pem]).await;
-
-    let holder = ca.issue(admin());
-    assert!(site.accepts(&holder).await);
-    await_log(&site.server, &["accepted a certificate although", &holder.serial()]).await;
-    site.await_alarm("certificate_ended", true).await;
-
     let report = String::from_utf8(site.cli(&["doctor"]).out).expect("text");
-    assert!(report.contains("still accepted") && report.contains("command's ca.crt"), "{report}");
+    assert!(report.contains("are rejected") && report.contains("command's ca.crt"), "{report}");
+}
+
+#[test]
+fn setting_cannot_accept_unfit_issuers() {
+    let site = Site::start(&["kvstore.security.unfit-issuers=reject"]);
+    site.server.stop();
+
+    let lenient = ["kvstore.security.unfit-issuers=report"];
+    let error = Site::try_start(site.ca, site.directory, &lenient).err().expect("no start");
+    assert!(error.contains("unfit-issuers") && error.contains("reject"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,7 +2,9 @@
 
 mod expiry;
 mod file_states;
+mod issuer_token;
 mod issuers;
+mod migration;
 mod peers;
 mod pki;
 mod required;

@@ -38,7 +38,6 @@ const EXPIRES_WITHIN: Duration = Duration::from_hours(14 * 24);
 /// The observations of a node and its cluster from which alarms are evaluated. Unknown values keep
 /// their default, which raises no alarm.
 #[derive(Debug, Clone, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the observations are independent")]
 pub struct AlarmSignals {
     /// The time of the observations.
     pub now: Timestamp,
@@ -105,11 +104,9 @@ pub struct AlarmSignals {
     pub bad_links: Vec<String>,
     /// Descriptions of the CAs that are unfit to issue certificates.
     pub unfit_issuers: Vec<String>,
-    /// True if the node rejects the certificates of those CAs.
-    pub rejects_unfit_issuers: bool,
     /// The CAs whose revocation lists are past their next update.
     pub stale_lists: Vec<String>,
-    /// Descriptions of the revocation lists that are missing from `ca.crl` or cannot be verified.
+    /// Descriptions of the revocation lists that `ca.crl` has lost or rolled back, or that cannot be verified.
     pub mismatched_lists: Vec<String>,
     /// Descriptions of the cluster secrets and keys that could be guessed, and of ignored secrets.
     pub weak_secrets: Vec<String>,
@@ -478,7 +475,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         severity: Page,
         after: Duration::ZERO,
         condition: |inputs, _| inputs.other_cluster.clone(),
-        remedy: "stop the nodes of the unwanted cluster, and start them with empty data directories, kvstore.cluster.initial-state: existing and kvstore.cluster.join; if the cluster that you keep has permanently lost its quorum, first run kvstore cluster recover; see docs/clusters.md, The initial members lost their data",
+        remedy: "stop the nodes of the unwanted cluster, and start them with empty data directories and kvstore.cluster.join; if the cluster that you keep has permanently lost its quorum, first run kvstore cluster recover; see docs/clusters.md, The initial members lost their data",
     },
     AlarmDefinition {
         name: "unfit_issuer",
@@ -487,10 +484,9 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         after: Duration::ZERO,
         condition: |inputs, _| {
             let issuers = list_names(&inputs.unfit_issuers)?;
-            let effect = if inputs.rejects_unfit_issuers { "rejected" } else { "still accepted" };
-            Some(format!("{issuers}; certificates of unfit issuers are {effect}"))
+            Some(format!("{issuers}; certificates of unfit issuers are rejected"))
         },
-        remedy: "move the CA's clients and nodes to a valid CA, and remove it from ca.crt; if its certificates are still accepted, then set kvstore.security.unfit-issuers: reject",
+        remedy: "move the CA's clients and nodes to a valid CA, and remove it from ca.crt",
     },
     AlarmDefinition {
         name: "stale_crl",
@@ -547,7 +543,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
     },
     AlarmDefinition {
         name: "crl_mismatch",
-        description: "A revocation list has disappeared from ca.crl, or is not signed by a key in ca.crt. It still applies.",
+        description: "A revocation list has disappeared from ca.crl, was replaced by an older one, or is not signed by a key in ca.crt. It still applies.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |inputs, _| list_names(&inputs.mismatched_lists),

@@ -170,7 +170,7 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
             "node n4",
             healthy_except(|it| it.other_cluster = Some("node n4".into())),
         ),
-        ("unfit_issuer", "still accepted", healthy_except(|it| it.unfit_issuers = some(&["CN=a"]))),
+        ("unfit_issuer", "are rejected", healthy_except(|it| it.unfit_issuers = some(&["CN=a"]))),
         ("stale_crl", "list of CN=a", healthy_except(|it| it.stale_lists = some(&["CN=a"]))),
         (
             "security_reload_failed",

@@ -64,6 +64,7 @@ pub struct NodeFiles {
     pub(super) secrets: ClusterSecrets,
     issuer_keys: Option<Vec<u8>>,
     pub(super) issuer_authorities: Option<Arc<RootCertStore>>,
+    issuer_token: Option<String>,
     peer_client: Arc<ClientConfig>,
     /// Each certificate file with the certificate in it that expires first.
     earliest: Vec<(&'static str, CertificateInfo)>,
@@ -156,6 +157,7 @@ impl NodeFiles {
             secrets,
             issuer_keys,
             issuer_authorities,
+            issuer_token: files.issuer_token()?,
             peer_client,
             earliest,
             ends,
@@ -195,6 +197,11 @@ impl NodeFiles {
         let roots = self.issuer_authorities.clone().map_or_else(system_authorities, Ok);
         let roots = roots.map_err(|why| format!("{ISSUER_CA} {why}"))?;
         Ok(Arc::new(builder(roots).with_no_client_auth()))
+    }
+
+    /// The bearer token for the JWT issuer's JWKS URL, if there is one.
+    pub fn issuer_token(&self) -> Option<&str> {
+        self.issuer_token.as_deref()
     }
 
     /// True if peers with the same `ca.crt` would accept this node's certificate. The check ignores
@@ -420,19 +427,14 @@ impl NodeSecurity {
         self.authorities_replaced.load().child_token()
     }
 
-    /// Makes all open connections verify their remote certificates again.
-    pub(super) fn verify_connections(&self) {
-        self.authorities_replaced.swap(Arc::default()).cancel();
-    }
-
     /// Uses `files` for new connections, and closes open connections whose remote certificate is no
     /// longer trusted.
     pub fn exchange(&self, files: NodeFiles) {
         let files = Arc::new(files);
-        let has_changed = files.trust.succeed(&self.current.load().trust);
+        let has_changed = files.trust.differs_from(&self.current.load().trust);
         self.current.store(Arc::clone(&files));
         if has_changed {
-            self.verify_connections();
+            self.authorities_replaced.swap(Arc::default()).cancel();
         }
         if let Some(listener) = self.listener.get() {
             listener(&files);

@@ -1,13 +1,11 @@
 //! Decides whether a node trusts the certificate of a client or a peer, and until when.
 //!
 //! webpki builds the paths to the CAs in `ca.crt`. A path counts if none of its certificates is in
-//! `ca.crl`, and all of its issuers are fit (`path`). Releases up to 0.5.0 accepted unfit issuers,
-//! so those are tolerated until [`Trust::reject_unfit_issuers`] is called.
+//! `ca.crl`, and all of its issuers are fit (`path`).
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, DistinguishedName, OtherError};
@@ -16,7 +14,7 @@ use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use super::crl::RevocationList;
 use super::path::PathCertificate;
 use super::version1::Version1;
-use super::{CA, Files, NodeFiles, NodeSecurity, REVOCATIONS, SecurityDirError, content, provider};
+use super::{CA, Files, NodeFiles, REVOCATIONS, SecurityDirError, content, provider};
 use crate::util::time::Timestamp;
 
 /// The role in which a certificate is presented.
@@ -31,8 +29,6 @@ pub(super) enum Usage {
 pub struct VerifiedChain {
     /// The next time at which a certificate on the path expires, including the CA's.
     pub ends: Timestamp,
-    /// The defect of an issuer, if one was tolerated.
-    pub unfit_issuer: Option<String>,
 }
 
 /// The reason why a certificate is not trusted, with a remedy.
@@ -83,7 +79,6 @@ pub struct Trust {
     /// The authorities that are revoked, or descend from a revoked one.
     revoked: Vec<PathCertificate>,
     pub(super) lists: Vec<RevocationList>,
-    rejects_unfit: AtomicBool,
 }
 
 impl Trust {
@@ -135,21 +130,8 @@ impl Trust {
         &files.trust
     }
 
-    /// Rejects unfit issuers from now on, also on open connections and after reloads. Must not run
-    /// concurrently with [`NodeSecurity::exchange`].
-    pub fn reject_unfit_issuers(security: &NodeSecurity) {
-        security.current().trust.rejects_unfit.store(true, Ordering::Release);
-        security.verify_connections();
-    }
-
-    /// True unless unfit issuers are tolerated.
-    pub fn rejects_unfit(&self) -> bool {
-        self.rejects_unfit.load(Ordering::Acquire)
-    }
-
-    /// Adopts the policy of `before`. Returns true if the CAs or the lists have changed.
-    pub(super) fn succeed(&self, before: &Self) -> bool {
-        self.rejects_unfit.store(before.rejects_unfit(), Ordering::Release);
+    /// True if the CAs or the lists are not those of `before`.
+    pub(super) fn differs_from(&self, before: &Self) -> bool {
         self.authorities != before.authorities || self.lists != before.lists
     }
 
@@ -199,7 +181,8 @@ impl Trust {
         self.lists.iter().filter_map(|list| list.staleness(now)).collect()
     }
 
-    /// Describes the lists that are missing from `ca.crl` or cannot be verified. They still apply.
+    /// Describes the lists that `ca.crl` has lost or rolled back, or that cannot be verified. They
+    /// still apply.
     pub fn mismatched_lists(&self) -> Vec<String> {
         self.lists.iter().filter_map(RevocationList::mismatch).collect()
     }
@@ -248,15 +231,15 @@ impl Trust {
             return Err(Rejection::new(CertificateError::NotValidYet, why));
         }
 
-        // Search until a path is flawless, and otherwise prefer a tolerated path to a rejected one.
+        // Search until a path is trusted, and otherwise report why the first path was rejected.
         let best = RefCell::new(None);
         let judge = |issuers: &[PathCertificate]| {
             let result = self.check_path(&leaf, issuers, now);
-            let is_flawless = result.as_ref().is_ok_and(|chain| chain.unfit_issuer.is_none());
-            if result.is_ok() || best.borrow().is_none() {
+            let is_trusted = result.is_ok();
+            if is_trusted || best.borrow().is_none() {
                 best.replace(Some(result));
             }
-            if is_flawless { Ok(()) } else { Err(webpki::Error::UnknownIssuer) }
+            if is_trusted { Ok(()) } else { Err(webpki::Error::UnknownIssuer) }
         };
 
         let searched = match Version1::parse(certificate).filter(|_| usage == Usage::Client) {
@@ -330,7 +313,7 @@ impl Trust {
             Rejection::new(CertificateError::Revoked, format!("ca.crl revokes {certificate}"))
         };
 
-        let mut chain = VerifiedChain { ends: leaf.ends, unfit_issuer: None };
+        let mut chain = VerifiedChain { ends: leaf.ends };
         let mut subject = leaf;
         for (depth, issuer) in issuers.iter().enumerate() {
             if self.lists.iter().any(|list| list.revokes(subject)) {
@@ -344,22 +327,13 @@ impl Trust {
             if let Some(defect) =
                 issuer.issuer_defect(depth, now).filter(|_| issuer.der != leaf.der)
             {
-                chain.unfit_issuer = Some(format!("the issuer {issuer} {defect}"));
+                let why = format!("the issuer {issuer} {defect}; replace that CA");
+                return Err(Rejection::new(CertificateError::UnknownIssuer, why));
             }
-            if now < issuer.ends {
-                chain.ends = chain.ends.min(issuer.ends);
-            }
+            chain.ends = chain.ends.min(issuer.ends);
             subject = issuer;
         }
-
-        match &chain.unfit_issuer {
-            Some(defect) if self.rejects_unfit() => {
-                let why =
-                    format!("{defect}; replace that CA, or see kvstore.security.unfit-issuers");
-                Err(Rejection::new(CertificateError::UnknownIssuer, why))
-            }
-            _ => Ok(chain),
-        }
+        Ok(chain)
     }
 }
 
