@@ -9,7 +9,7 @@ use std::path::Path;
 use kvstore_client::tls::secrets::secret_lines;
 
 use super::settings::{Config, Engine};
-use super::{InitialState, NodeSettings, value};
+use super::{NodeSettings, value};
 
 /// Maximum length of the secret, in bytes.
 const SECRET_BYTES_MAX: usize = 1_024;
@@ -77,15 +77,6 @@ const RULES: &[Rule] = &[
                 && s.base.cluster.version_max.is_some_and(|it| it < 3)
         },
         "needs cluster version 3, but kvstore.cluster.version-max is lower",
-    ),
-    (
-        &["kvstore.cluster.join", "kvstore.cluster.members", "kvstore.cluster.initial-state"],
-        |s| {
-            s.initial_state == InitialState::New
-                && !s.base.cluster.join.is_empty()
-                && !s.base.cluster.members.is_empty()
-        },
-        "is set together with kvstore.cluster.members: a node either creates a cluster or joins one",
     ),
     (
         &["kvstore.node.host", "kvstore.cluster.join"],
@@ -163,11 +154,6 @@ const RULES: &[Rule] = &[
                 && !s.base.security.keeps_out()
         },
         "is required, which needs kvstore.security.dir and kvstore.security.required: true",
-    ),
-    (
-        &["kvstore.security.unfit-issuers", "kvstore.security.dir"],
-        |s| s.unfit_issuers != crate::UnfitIssuers::Auto && s.base.security.dir.is_none(),
-        "is set, but kvstore.security.dir, which holds the certificates, is not set",
     ),
     (
         &["kvstore.security.jwt.issuer", "kvstore.security.dir"],

@@ -64,7 +64,7 @@ pub use problem::{ConfigError, Origin, Problem};
 pub use settings::{
     Backup, Check, ClientCertificates, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing,
     Http2, InitialState, Jwt, Limits, LogFormat, LogLevel, Logging, Member, Node, Raft, Renew,
-    Sampler, Server, Shutdown, SplitMode, Storage, SyncMode, TraceProtocol, Traces, UnfitIssuers,
+    Sampler, Server, Shutdown, SplitMode, Storage, SyncMode, TraceProtocol, Traces,
 };
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
@@ -144,8 +144,6 @@ pub struct NodeSettings {
     pub initial_state: InitialState,
     /// `kvstore.security.client-certificates`.
     pub client_certificates: ClientCertificates,
-    /// `kvstore.security.unfit-issuers`.
-    pub unfit_issuers: UnfitIssuers,
     /// `kvstore.storage.encryption.key-files`.
     pub encryption_key_files: Vec<String>,
     /// `kvstore.storage.encryption.rate`, in bytes per second.
@@ -172,7 +170,6 @@ impl Default for NodeSettings {
             base: Config::blank(),
             initial_state: InitialState::New,
             client_certificates: ClientCertificates::Optional,
-            unfit_issuers: UnfitIssuers::Auto,
             encryption_key_files: Vec::new(),
             encryption_rate: 0,
             allow_plaintext_backups: false,

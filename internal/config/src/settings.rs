@@ -112,19 +112,6 @@ words! {
 }
 
 words! {
-    /// What a node does with certificates whose issuer has expired or may not issue certificates.
-    UnfitIssuers {
-        /// Rejects them, unless the cluster was created by a release that accepted them.
-        #[default]
-        Auto = "auto",
-        /// Rejects them.
-        Reject = "reject",
-        /// Accepts them, and raises an alarm.
-        Report = "report",
-    }
-}
-
-words! {
     /// What starts a split.
     SplitMode {
         /// The cluster, after a countdown of `kvstore.hash-ring.split-after`.

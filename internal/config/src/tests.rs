@@ -383,10 +383,6 @@ fn combinations_that_cannot_work_are_refused() {
             "application.yml:1: kvstore.cluster.members: names a node twice",
         ),
         (
-            "kvstore.cluster: { members: [node1=a:1], join: ['a:1'] }\nkvstore.node.host: b",
-            "application.yml:1: kvstore.cluster.join: is set together with kvstore.cluster.members: a node either creates a cluster or joins one",
-        ),
-        (
             "kvstore.cluster: { join: ['127.0.0.1:1', 'a:1'] }",
             "default: kvstore.node.host: is a loopback address, but kvstore.cluster.join lists remote nodes; set it (or NODE_HOST) to a name or address at which they can reach this node",
         ),

@@ -129,7 +129,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cluster.members",
         "",
-        "initial members that bootstrap a new cluster, including this node; can be combined with kvstore.cluster.join only if kvstore.cluster.initial-state is existing",
+        "initial members that bootstrap a new cluster, including this node; with kvstore.cluster.join, they are only further nodes to join through",
         Kind::List(
             "id=host:port",
             |item| value::member(item).is_some(),
@@ -145,7 +145,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cluster.initial-state",
         "new",
-        "whether a node with an empty data directory may create a cluster (new), or only joins one through kvstore.cluster.members and kvstore.cluster.join (existing); set existing after the first start",
+        "whether a node with an empty data directory may create a cluster (new), or only joins one through kvstore.cluster.members and kvstore.cluster.join (existing)",
         Kind::Word(InitialState::WORDS, |s, v| s.initial_state = word(InitialState::from_word(v))),
     ),
     key(

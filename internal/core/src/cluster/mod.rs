@@ -63,7 +63,6 @@ pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::quotas::{QUOTAS_MAX, Quota, QuotaCatalog, TENANTS_PER_KEY_MAX};
 pub use self::ring::{key_hash, slice_of};
-pub use self::state::InitialVersionExt;
 #[doc(hidden)]
 pub use self::state::{
     BackupJob, BackupJobs, CheckOutcome, ClusterStateReshardingExt, ContinuousBackup, FailedBackup,

@@ -100,7 +100,6 @@ pub use self::split_plan::{SplitPreference, SplitRequest};
 pub use self::split_postponement::SplitPostponement;
 pub use self::switches::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
 pub use self::unsplit::UnsplitShard;
-pub use self::version::InitialVersionExt;
 use self::wiped::Absence;
 pub use self::wiped::needs_renewal;
 pub use self::zone_diversity::check_zone_diversity;

@@ -374,7 +374,6 @@ fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
     let access = storage.cluster.access();
     resource_metrics::watch_users(metrics, Arc::clone(&access));
     tls.authenticate(access);
-    tls.follow(storage.cluster.node_cell());
 }
 
 /// Returns the node information that the API needs.

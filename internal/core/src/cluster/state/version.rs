@@ -26,16 +26,6 @@ pub(super) const fn first() -> u32 {
 /// The first version at which a new cluster records its initial version.
 const RECORDED_SINCE: u32 = 6;
 
-/// Defaults that depend on the release that created the cluster. An upgrade never changes them.
-#[easy_ext::ext(InitialVersionExt)]
-pub impl ClusterState {
-    /// True if the cluster has never run a release that accepts the certificates of unfit issuers.
-    /// `None` until a new cluster's version is decided.
-    fn has_always_checked_issuers(&self) -> Option<bool> {
-        (!self.awaits_releases()).then_some(self.initial_version.is_some())
-    }
-}
-
 impl VersionGate for ClusterState {
     fn active_version(&self) -> Option<u32> {
         self.has_version().then_some(self.version)
@@ -155,14 +145,14 @@ mod tests {
     }
 
     #[test]
-    fn upgrade_keeps_the_defaults_of_the_initial_version() {
-        assert_eq!(founded(&[speaking("n1", 6)]).has_always_checked_issuers(), Some(true));
+    fn upgrade_keeps_the_initial_version() {
+        assert_eq!(founded(&[speaking("n1", 6)]).initial_version, Some(6));
 
         let mut state = founded(&[speaking("n1", 5)]);
         state.admit(speaking("n1", 6)).expect("it supports both");
         assert_eq!(state.upgrade(), Ok(6));
         state.admit(speaking("n2", 6)).expect("it supports the version");
-        assert_eq!(state.has_always_checked_issuers(), Some(false));
+        assert_eq!(state.initial_version, None);
     }
 
     #[test]
