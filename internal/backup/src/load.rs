@@ -105,6 +105,12 @@ impl Agent {
         matches!(states, Ok(Ok(states)) if states.iter().any(|state| state.parts.is_some()))
     }
 
+    /// True if a restore or a migration into the current shards has ever begun.
+    pub async fn has_begun_restore(&self) -> Result<bool> {
+        let states = self.restore_states(&self.serving()?).await?;
+        Ok(states.iter().any(|state| state.attempt > 0))
+    }
+
     /// Puts every shard into loading mode, or resumes an interrupted restore of the same backup.
     ///
     /// # Errors
