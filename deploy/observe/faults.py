@@ -471,6 +471,10 @@ def wiped_seed(stage: Stage) -> None:
     seed.kill()
     shutil.rmtree(seed.disk / "data")
 
+    seed.start()
+    assert seed.process.wait(timeout=60) == 4
+    (seed.disk / "data/identity.json.fenced").unlink()
+
     seed.start().raises("other_cluster")
     survivor.raises("other_cluster")
     survivor.kill()

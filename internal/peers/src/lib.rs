@@ -90,7 +90,7 @@ pub use self::grpc::{PeerTransport, SentBytes};
 pub use self::handshake::{PeerIdentity, Secret};
 pub use self::join::{JoinInfo, JoinResult, join, leads_here};
 pub use self::local::{Addresses, LocalPeer, set_cluster_version, set_plaintext_secrets};
-pub use self::other_cluster::cluster_conflict;
+pub use self::other_cluster::{cluster_conflict, next_survivor};
 pub use self::progress::{Progress, TransferStatus, TransferUrgency};
 pub use self::rejection::{PeerRejection, Reason};
 pub use self::secret_mismatch::peers_with_other_secrets;

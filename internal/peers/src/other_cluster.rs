@@ -5,8 +5,8 @@
 //!
 //! * A bootstrapping node that receives such a handshake takes part in no new cluster until it is
 //!   restarted. This evidence does not expire, because a recovery begins by stopping the survivors.
-//! * A member only reports the contact, and keeps serving. It cannot determine which cluster has
-//!   the right data, and a forgotten node must not stop the cluster that replaced its own.
+//! * A member reports the contact. The server decides whether it stops serving too
+//!   ([`next_survivor`]), because a forgotten node must not stop the cluster that replaced its own.
 //!
 //! An incoming handshake counts only if it is authenticated like a member's.
 
@@ -34,11 +34,22 @@ pub(super) struct ClusterEvidence {
     pub(super) found: Notify,
     /// The time and a description of this member's latest contact with another cluster.
     contact: Mutex<Option<(Instant, String)>>,
+    /// The latest member of another cluster that addressed this member by name, and its cluster id.
+    claimant: Mutex<Option<(NodeName, Uuid)>>,
+    /// Notified when `claimant` is set.
+    claimed: Notify,
 }
 
 impl ClusterEvidence {
     /// Records a handshake from the authenticated `node`, which is a member of `cluster`.
-    pub(super) fn record_caller(&self, standing: &MembershipState, node: &NodeName, cluster: Uuid) {
+    /// `is_addressed` is true if the handshake names this node, and false if it is meant for any.
+    pub(super) fn record_caller(
+        &self,
+        standing: &MembershipState,
+        node: &NodeName,
+        cluster: Uuid,
+        is_addressed: bool,
+    ) {
         match standing {
             MembershipState::Forming(_) => {
                 if self.survivor.set((node.clone(), cluster)).is_ok() {
@@ -49,6 +60,10 @@ impl ClusterEvidence {
                 self.record_contact(format!(
                     "node {node} of an earlier cluster, {cluster}, expects one of its members at this node's address"
                 ));
+                if is_addressed {
+                    *self.claimant.lock() = Some((node.clone(), cluster));
+                    self.claimed.notify_one();
+                }
             }
             MembershipState::Formed(_) | MembershipState::Joining => {}
         }
@@ -82,9 +97,20 @@ impl ClusterEvidence {
         Some(format!(
             "{reason}. \
              If that cluster has permanently lost its quorum, stop all nodes and run kvstore cluster recover on the surviving data directories. \
-             To join the old or the recovered cluster, set kvstore.cluster.initial-state: existing, and kvstore.cluster.join to the address of a member. \
+             To join the old or the recovered cluster, set kvstore.cluster.join to the address of a member. \
              To create an empty cluster instead, stop all nodes of the old one, and then restart the initial members"
         ))
+    }
+}
+
+/// Waits until an authenticated member of another cluster expects this member, by name, in that
+/// cluster. Returns the caller and its cluster id. Cancel-safe, and meant for a single task.
+pub async fn next_survivor(local: &LocalPeer) -> (NodeName, Uuid) {
+    loop {
+        if let Some(survivor) = local.evidence.claimant.lock().take() {
+            return survivor;
+        }
+        local.evidence.claimed.notified().await;
     }
 }
 

@@ -19,6 +19,7 @@ const INITIAL_MEMBERS: Range<usize> = 0..3;
 const SURVIVORS: Range<usize> = 3..5;
 
 const VETO: &str = "will not bootstrap a new cluster";
+const FENCED: &str = "started without data and created a new cluster";
 const RECOVERY: &str = "kvstore cluster recover";
 
 /// Starts a cluster, stores a key, and adds two nodes.
@@ -93,9 +94,9 @@ async fn survivors_prevent_a_second_bootstrap_and_are_recovered() {
 
     let seed = cluster.nodes[SURVIVORS.start].grpc.to_string();
     for node in &mut cluster.nodes {
-        node.set(INITIAL_STATE, "existing");
         node.set(JOIN, &seed);
     }
+    cluster.nodes[SURVIVORS.start].set(JOIN, "");
     cluster.heal().await;
     assert_all_have_the_key(&cluster);
 }
@@ -133,7 +134,7 @@ async fn without_survivors_the_setting_decides_and_their_return_raises_alarms() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn wiped_seed_node_raises_alarms_and_rejoins() {
+async fn wiped_seed_node_stops_when_a_survivor_connects_and_rejoins() {
     let _turn = TURN.lock().await;
     // A renewal waits for 30 election timeouts.
     let settings =
@@ -144,18 +145,103 @@ async fn wiped_seed_node_raises_alarms_and_rejoins() {
         .await;
 
     restart_empty(&mut cluster, 0..1);
-    doctor_reports(&cluster, 0, "of an earlier cluster").await;
-    doctor_reports(&cluster, 1, "another cluster has taken over").await;
+    assert_is_fenced(&mut cluster).await;
+    assert!(run_on(&cluster, 1, &["put", "later", "1"]).0, "the survivors keep serving");
 
-    cluster.nodes[0].set(INITIAL_STATE, "existing");
-    restart_empty(&mut cluster, 0..1);
-    assert!(!cluster.nodes[0].ended().await.success());
-    assert!(cluster.nodes[0].has_logged("or set kvstore.cluster.join"));
-
+    // The directory has no writes, so it need not be moved.
     let seed = cluster.nodes[1].grpc.to_string();
     cluster.nodes[0].set(JOIN, &seed);
     cluster.start_node(0);
     cluster.logs(0, "kvstore node renew n1").await;
     renew(&mut cluster, 0).await;
     assert_all_have_the_key(&cluster);
+}
+
+/// Waits until n1 exits, and checks that it has explained how to rejoin.
+async fn assert_is_fenced(cluster: &mut Cluster) {
+    let node = &mut cluster.nodes[0];
+    assert_eq!(node.ended().await.code(), Some(4), "{}", node.tail());
+    assert!(node.has_logged(FENCED) && node.has_logged("kvstore.cluster.join"), "{}", node.tail());
+}
+
+/// Grows one node to two, and stops both.
+async fn stopped_pair(backup: Option<&str>) -> Cluster {
+    let mut cluster = Cluster::start(&Setup::of(1).whole()).await;
+    cluster.done(&["put", "kept", "42"]).await;
+    if let Some(target) = backup {
+        cluster.done(&["backup", "create", target]).await;
+    }
+
+    cluster.join().await;
+    cluster.kill_all();
+    cluster
+}
+
+async fn start_empty_seed(cluster: &mut Cluster) {
+    cluster.nodes[0].wipe();
+    cluster.start_node(0);
+    cluster.nodes[0].ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn fence_survives_restarts_and_keeps_the_acknowledged_writes() {
+    let _turn = TURN.lock().await;
+    let mut cluster = stopped_pair(None).await;
+    start_empty_seed(&mut cluster).await;
+    assert!(run_on(&cluster, 0, &["put", "meanwhile", "7"]).0);
+    cluster.kill_node(0);
+    cluster.start_node(0);
+
+    cluster.start_node(1);
+    assert_is_fenced(&mut cluster).await;
+    cluster.kill_node(1);
+    for join in [cluster.nodes[1].grpc.to_string(), String::new()] {
+        cluster.nodes[0].set(JOIN, &join);
+        cluster.start_node(0);
+        assert_is_fenced(&mut cluster).await;
+    }
+
+    std::fs::remove_file(cluster.nodes[0].path("data/identity.json.fenced")).expect("a fence");
+    assert_seed_keeps_serving(&mut cluster, "meanwhile", "7").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn old_member_does_not_stop_a_restored_node() {
+    let _turn = TURN.lock().await;
+    let directory = tempfile::tempdir().expect("a directory");
+    let target = directory.path().to_str().expect("UTF-8");
+    let mut cluster = stopped_pair(Some(target)).await;
+
+    start_empty_seed(&mut cluster).await;
+    let (is_restored, output) = run_on(&cluster, 0, &["backup", "restore", target]);
+    assert!(is_restored, "{output}");
+    cluster.kill_node(0);
+    assert_seed_keeps_serving(&mut cluster, "kept", "42").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn node_with_another_secret_does_not_stop_a_new_node() {
+    let _turn = TURN.lock().await;
+    let mut cluster = stopped_pair(None).await;
+    cluster.nodes[0].set("KVSTORE_CLUSTER_SECRET", "the-secret-of-the-new-cluster");
+    start_empty_seed(&mut cluster).await;
+
+    cluster.start_node(1);
+    cluster.logs(0, "the cluster secrets differ").await;
+    assert!(run_on(&cluster, 0, &["put", "new", "1"]).0);
+    assert!(cluster.stop_node(0).await.success());
+}
+
+/// Starts n1 and the old member n2, and checks that n1 reports n2 and still serves `key`.
+async fn assert_seed_keeps_serving(cluster: &mut Cluster, key: &str, expected: &str) {
+    cluster.start_node(1);
+    cluster.start_node(0);
+    doctor_reports(cluster, 0, "of an earlier cluster").await;
+
+    let (is_found, value) = run_on(cluster, 0, &["get", key]);
+    assert!(is_found && value.trim() == expected, "{value}");
+    assert!(cluster.stop_node(0).await.success());
 }

@@ -134,7 +134,7 @@ impl Handshake {
             && local.closed.is_none()
             && local.check_certificate(&called.node, self.secured.as_ref()).is_ok()
         {
-            local.evidence.record_caller(standing, &called.node, cluster);
+            local.evidence.record_caller(standing, &called.node, cluster, called.is_addressed());
         }
     }
 

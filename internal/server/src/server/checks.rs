@@ -79,8 +79,8 @@ impl Server {
                 why = broken => why,
                 error = etcd_failed => return error,
             };
-            let is_removed = cluster.upgrade().is_some_and(|cluster| cluster.is_removed());
-            if is_removed { Error::Foreign(why) } else { Error::Broken(why) }
+            let is_excluded = cluster.upgrade().and_then(|cluster| cluster.exclusion()).is_some();
+            if is_excluded { Error::Foreign(why) } else { Error::Broken(why) }
         }
     }
 }

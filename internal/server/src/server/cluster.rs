@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use encryption::scratch_file_system;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -22,7 +23,7 @@ use uuid::Uuid;
 
 use super::Error;
 use super::bootstrap;
-use super::identity::{self, DataDirectory};
+use super::identity::{self, DataDirectory, Probation};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
 use super::secret_file::SecretFile;
@@ -113,6 +114,8 @@ pub(super) struct Cluster {
     readiness: Arc<Readiness>,
     /// True once the node has begun to open its replicas, which includes replaying their logs.
     has_begun_opening: AtomicBool,
+    /// Set to the message for the operator if this node turns out to have created a second cluster.
+    fence: watch::Sender<Option<String>>,
 }
 
 /// The parent of the staging directories, within the data directory.
@@ -165,6 +168,9 @@ impl Cluster {
         }
         if settings.initial_state == InitialState::Existing {
             bootstrap::forbid(&local);
+        } else if !config.cluster.join.is_empty() {
+            // The directory may have begun to bootstrap before the setting was added.
+            local.set_joining();
         }
         if let (Some(why), cluster::MembershipState::Formed(formed)) =
             (local.closed(), local.standing())
@@ -210,6 +216,7 @@ impl Cluster {
             stopping,
             readiness: Arc::default(),
             has_begun_opening: AtomicBool::new(false),
+            fence: watch::Sender::default(),
         })
     }
 
@@ -377,7 +384,12 @@ impl Cluster {
         let local = Arc::clone(&self.local);
         let renew = config.cluster.renew;
         self.service.admit_with(Arc::new(Admission { node: Arc::clone(&node), local, renew }));
-        tasks.extend(membership.start_tasks(formed.cluster, directory, node, &self.stopping));
+
+        let (fs, local) = (Arc::clone(&self.fs), Arc::clone(&self.local));
+        let readiness = Arc::clone(&self.readiness);
+        let probation = Probation::new(fs, local, self.agent(), readiness, self.fence.clone());
+        let stopping = &self.stopping;
+        tasks.extend(membership.start_tasks(formed.cluster, directory, probation, node, stopping));
         *self.tasks.lock() = tasks;
 
         if formed.members.len() == 1 {
@@ -387,6 +399,9 @@ impl Cluster {
             {
                 sleep(READY_POLL).await;
             }
+        }
+        if let Some(why) = self.fence.borrow().clone() {
+            return Err(Error::Foreign(why));
         }
 
         logging::info!(
@@ -501,8 +516,8 @@ impl Cluster {
 
     /// Returns the node and its cluster state, or the reason why the node is not a member.
     fn as_member(&self) -> Result<(&Arc<Node>, Arc<cluster::ClusterState>), String> {
-        if self.is_removed() {
-            return Err(self.removed().to_owned());
+        if let Some(why) = self.exclusion() {
+            return Err(why);
         }
 
         let node = self.node.get().ok_or_else(|| self.why_not_joined())?;
@@ -526,16 +541,17 @@ impl Cluster {
 
     /// Returns the fatal error that requires this process to exit, if any.
     pub(super) fn failure(&self) -> Option<String> {
-        let removed = || self.is_removed().then(|| self.removed().to_owned());
-        self.log.failure().or_else(|| self.node.get()?.failure()).or_else(removed)
+        self.log.failure().or_else(|| self.node.get()?.failure()).or_else(|| self.exclusion())
     }
 
-    /// True if the node was removed from its cluster while it was unreachable, which a restart
-    /// cannot fix. False for a node that left gracefully and has applied its own removal.
-    pub(super) fn is_removed(&self) -> bool {
+    /// Returns why the node must not serve even after a restart: it is fenced, or was removed from
+    /// its cluster while it was unreachable. `None` for a node that left gracefully and has applied
+    /// its own removal.
+    pub(super) fn exclusion(&self) -> Option<String> {
         let has_left =
             |node: &Arc<Node>| node.meta().state().is_some_and(|state| state.has_gone(node.name()));
-        self.local.is_expelled() && !self.node.get().is_some_and(has_left)
+        let is_removed = self.local.is_expelled() && !self.node.get().is_some_and(has_left);
+        self.fence.borrow().clone().or_else(|| is_removed.then(|| self.removed().to_owned()))
     }
 
     /// Returns the health of every local shard, by name, and of the meta group.
@@ -546,9 +562,9 @@ impl Cluster {
         }
     }
 
-    /// Waits until this node has left its cluster or learns that it was removed, and returns advice
-    /// for the operator. The node then has no shards, and its peers soon stop contacting it.
-    pub(super) async fn gone(&self) -> &'static str {
+    /// Waits until this node has left its cluster, learns that it was removed, or is fenced, and
+    /// returns advice for the operator.
+    pub(super) async fn gone(&self) -> String {
         let Some(node) = self.node.get() else { return std::future::pending().await };
         let meta = node.meta();
         let left = async {
@@ -561,9 +577,11 @@ impl Cluster {
             }
         };
 
+        let mut fence = self.fence.subscribe();
         tokio::select! {
-            () = left => LEFT,
-            () = self.local.expelled() => self.removed(),
+            () = left => LEFT.to_owned(),
+            () = self.local.expelled() => self.removed().to_owned(),
+            Ok(why) = fence.wait_for(Option::is_some) => why.clone().unwrap_or_default(),
         }
     }
 

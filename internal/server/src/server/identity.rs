@@ -16,6 +16,7 @@
 //! single-node directory that has never stored data is reinitialized if a later configuration lists
 //! other nodes (`unused`). With `kvstore.cluster.initial-state: existing`, a new directory never
 //! creates a cluster, and a recovered directory keeps its cluster whichever nodes are listed.
+//! A new single-node cluster is on `probation`, because the node may be a member that lost its data.
 //!
 //! A member's directory is *forming* until its cluster is formed (`peers/bootstrap`), or *joining*
 //! until a cluster has admitted it (`peers/join`). From then on it is permanently *formed*. A
@@ -48,8 +49,10 @@
 //! | `generation` | the generation of the shard ids; only above 0, with `layout` and with `cluster-version` 5 or newer |
 //! | `etcd` | `true`; only in etcd mode, with `cluster-version` 4 or newer, and not while forming or joining |
 //! | `revision` | the revision of the member list; absent for the initial list |
+//! | `probation-hours` | the running time that is left of the probation; absent afterwards |
 
 mod etcd_mode;
+mod probation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -60,6 +63,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub(super) use self::etcd_mode::records_etcd_mode;
+pub(super) use self::probation::Probation;
 use super::encryption::has_keys;
 use super::{Error, unused};
 use crate::cluster::{
@@ -103,6 +107,8 @@ pub(super) struct Identity {
     pub(super) is_etcd_mode: bool,
     /// True if the directory may contain encrypted files.
     pub(super) is_encrypted: bool,
+    /// The hours of running time for which a survivor of another cluster can still stop this node.
+    pub(super) probation_hours: Option<u32>,
 }
 
 /// The relation of the node to a cluster.
@@ -148,6 +154,8 @@ struct Record {
     etcd: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     encrypted: bool,
+    #[serde(default, rename = "probation-hours", skip_serializing_if = "Option::is_none")]
+    probation_hours: Option<u32>,
 }
 
 /// True if the identity in `directory` records that files may be encrypted.
@@ -199,6 +207,7 @@ impl Record {
             layout,
             is_etcd_mode: self.etcd,
             is_encrypted: self.encrypted,
+            probation_hours: self.probation_hours,
         })
     }
 
@@ -214,6 +223,7 @@ impl Record {
             layout,
             is_etcd_mode,
             is_encrypted,
+            probation_hours,
         } = identity.clone();
 
         let mut record = Self {
@@ -239,6 +249,7 @@ impl Record {
             generation: layout.map(ShardGroups::generation).filter(|generation| *generation > 0),
             etcd: is_etcd_mode,
             encrypted: is_encrypted,
+            probation_hours,
         };
 
         match place {
@@ -264,6 +275,8 @@ pub(super) struct DataDirectory {
     pub(super) identity: Identity,
     /// True if the cluster that the node forms or joins must be in etcd mode.
     requires_etcd_mode: bool,
+    /// True if this process found the directory empty.
+    was_empty: bool,
     path: PathBuf,
     _lock: DirLock,
 }
@@ -283,7 +296,9 @@ impl DataDirectory {
 
         // Check before locking, so that no lock file is created in an unrelated directory.
         let identity = path.join(FILE);
-        if !fs.exists(&identity).map_err(|source| Error::file("find", &identity, source))? {
+        let was_empty =
+            !fs.exists(&identity).map_err(|source| Error::file("find", &identity, source))?;
+        if was_empty {
             check_empty(fs, path)?;
         }
         let lock = fs.lock(path).map_err(|source| match source.kind() {
@@ -302,11 +317,14 @@ impl DataDirectory {
                 // The next check opens the log, which creates a segment with the active key.
                 let found = found.encrypted_by(fs, settings)?;
                 if !unused::is_unused(settings)? {
+                    probation::check_fence(fs, path)?;
                     return Err(found.standalone_data_error(path, config));
                 }
+                probation::remove_fence(fs, path)?;
                 unused::clear(path)?;
                 Identity::create(fs, settings)?
             } else {
+                probation::check_fence(fs, path)?;
                 found.check_etcd_mode(path, requires_etcd_mode)?;
                 found.secured_by(fs, config)?.encrypted_by(fs, settings)?
             }
@@ -314,7 +332,7 @@ impl DataDirectory {
             check_initial_state(settings)?;
             Identity::create(fs, settings)?
         };
-        Ok(Self { identity, requires_etcd_mode, path: path.clone(), _lock: lock })
+        Ok(Self { identity, requires_etcd_mode, was_empty, path: path.clone(), _lock: lock })
     }
 
     /// Persists the directory's cluster and its members. The cluster is fixed once set, but the
@@ -324,8 +342,10 @@ impl DataDirectory {
         fs: &dyn FileSystem,
         formed: ClusterIdentity,
     ) -> Result<(), Error> {
+        // A cluster that has grown is deliberate, even if it shrinks again.
+        let probation_hours = self.identity.probation_hours.filter(|_| formed.members.len() == 1);
         let place = ClusterRole::Member(MembershipState::Formed(formed));
-        let identity = Identity { place, ..self.identity.clone() };
+        let identity = Identity { place, probation_hours, ..self.identity.clone() };
         self.change(fs, identity.with_etcd_mode(self.requires_etcd_mode))
     }
 
@@ -374,7 +394,7 @@ impl Identity {
         is_etcd_mode: bool,
     ) -> Result<(), Error> {
         let place = ClusterRole::Standalone(Uuid::new_v4());
-        let identity = Self { place, ..Self::fresh(settings) };
+        let identity = Self { place, probation_hours: None, ..Self::fresh(settings) };
         identity.with_layout(layout).with_etcd_mode(is_etcd_mode).write(fs, directory)
     }
 
@@ -388,7 +408,8 @@ impl Identity {
     ) -> Result<(), Error> {
         let incarnation = Incarnation(Uuid::new_v4());
         let place = ClusterRole::Standalone(Uuid::new_v4());
-        Self { incarnation, place, ..self.clone() }.with_layout(layout).write(fs, directory)
+        let identity = Self { incarnation, place, probation_hours: None, ..self.clone() };
+        identity.with_layout(layout).write(fs, directory)
     }
 
     /// Gives the data directory of `settings` a fresh identity.
@@ -422,6 +443,7 @@ impl Identity {
             layout: None,
             is_etcd_mode: false,
             is_encrypted: has_keys(settings),
+            probation_hours: (!lists_peers(config)).then_some(probation::HOURS),
         }
     }
 

@@ -27,7 +27,7 @@ use uuid::Uuid;
 
 use super::Error;
 use super::bootstrap::{self, about, form, seeds};
-use super::identity::DataDirectory;
+use super::identity::{DataDirectory, Probation};
 use super::{recovered_settings, restore};
 use crate::cluster::{
     ClusterIdentity, ClusterState, EtcdMembers as _, Incarnation, JoiningNode, MembershipState,
@@ -167,12 +167,13 @@ impl Membership {
     }
 
     /// Starts two tasks that run until `stopping` is cancelled. One applies the cluster state to
-    /// the peer layer and data directory, and the other publishes this node's details to the
-    /// cluster state.
+    /// the peer layer and data directory, and enforces the `probation`. The other publishes this
+    /// node's details to the cluster state.
     pub(super) fn start_tasks(
         self,
         cluster: Uuid,
         directory: DataDirectory,
+        probation: Probation,
         node: Arc<Node>,
         stopping: &CancellationToken,
     ) -> [JoinHandle<()>; 2] {
@@ -183,7 +184,7 @@ impl Membership {
         let ends = stopping.clone();
 
         [
-            spawn(async move { this.follow(cluster, directory, &node, &stops).await }),
+            spawn(async move { this.follow(cluster, directory, probation, &node, &stops).await }),
             spawn(async move {
                 let _ = ends.run_until_cancelled(announcer.announce(&announced)).await;
             }),
@@ -194,6 +195,7 @@ impl Membership {
         &self,
         cluster: Uuid,
         mut directory: DataDirectory,
+        mut probation: Probation,
         node: &Node,
         stopping: &CancellationToken,
     ) {
@@ -207,9 +209,14 @@ impl Membership {
                 }
                 self.local.set_etcd_mode(state.is_etcd_mode());
             }
-            if stopping.run_until_cancelled(meta.changed(version)).await.is_none() {
-                return;
-            }
+
+            let event = tokio::select! {
+                biased;
+                () = stopping.cancelled() => return,
+                event = probation.next_event(&directory.identity) => event,
+                () = meta.changed(version) => continue,
+            };
+            directory = probation.handle(event, directory).await;
         }
     }
 

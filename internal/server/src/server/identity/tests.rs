@@ -427,3 +427,28 @@ fn only_a_recovered_directory_of_an_existing_cluster_ignores_its_member_list() {
         }
     }
 }
+
+#[test]
+fn probation_ends_after_a_day_of_running_time_across_restarts() {
+    let world = World::new();
+    for _ in 0..24 {
+        let mut directory = open_directory(&world.config).expect("opens");
+        assert!(directory.identity.probation_hours.is_some());
+        directory.count_probation_hour(&RealFileSystem).expect("writable");
+    }
+    assert_eq!(world.open().expect("opens").probation_hours, None);
+}
+
+#[test]
+fn restored_and_recovered_directories_have_no_probation() {
+    let (restored, recovered) = (World::new(), World::new());
+    let settings = NodeSettings::from_config(&restored.config);
+    Identity::restored(&RealFileSystem, restored.directory.path(), &settings, None, false)
+        .expect("writable");
+    let source = World::new().open().expect("opens");
+    source.recovered(&RealFileSystem, recovered.directory.path(), None).expect("writable");
+
+    for world in [restored, recovered] {
+        assert_eq!(world.open().expect("opens").probation_hours, None);
+    }
+}
