@@ -64,6 +64,7 @@ async fn revoked_certificate_loses_access_until_it_is_reinstated() {
         (path("ca.crt"), "only CA certificates"),
         (path("ada/tls.key"), "no certificate"),
         (path("admin/tls.crt"), "--force"),
+        (path("node1/tls.crt"), "a node's certificate"),
         ("ab".repeat(32), "fingerprint"),
     ] {
         let message = admin(&["cert", "revoke", &argument]).failed(1);

@@ -11,7 +11,7 @@ use crate::access::{COMMENT_BYTES_MAX, CertificateId};
 use crate::cli::access::{time, warn_pending_nodes};
 use crate::cli::admin::InspectArgs;
 use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, print_message, visible};
+use crate::cli::output::{Output, visible};
 use crate::net::Failure;
 use crate::proto::admin::{
     AllowCertificatesRequest, ListCertificateRulesRequest, ReinstateCertificateRequest,
@@ -48,7 +48,7 @@ pub(in crate::cli) struct Revoke {
     /// Note for `kvstore cert rules`, stored after the file's common name
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
-    /// Proceed even if this command connects with that certificate
+    /// Proceed even if this command connects with that certificate, or the certificate is a node's
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -58,6 +58,12 @@ pub(in crate::cli) struct Revoke {
 impl Revoke {
     async fn run(self, output: &mut Output) -> Result<()> {
         let (id, file) = resolve(&self.certificate)?;
+        let is_node = file.as_ref().is_some_and(|it| it.info.named("URI:kvstore:node:").is_some());
+        if is_node && !self.force {
+            return Err(Error::Failed(
+                "this is a node's certificate, and a revocation does not apply to nodes or the operator, so nothing was changed; to lock out a node, rotate the cluster secret and the CA; to revoke only its use as a client certificate, add --force".to_owned(),
+            ));
+        }
 
         let mut request = RevokeCertificateRequest::default();
         request.id = id.to_string();
@@ -67,11 +73,6 @@ impl Revoke {
         let pending = client.revoke_certificate(request).await.map_err(explain)?.pending;
 
         warn_pending_nodes(&pending);
-        if file.is_some_and(|file| file.info.named("URI:kvstore:node:").is_some()) {
-            print_message(
-                "this is a node's certificate, and the revocation does not apply to nodes or the operator; to lock out a node, rotate the cluster secret and the CA",
-            );
-        }
         let object = json!({ "id": id, "pending": pending });
         self.look.form.done(output, &format!("revoked certificate {id}"), &object)
     }
