@@ -263,6 +263,12 @@ def operator_objects_match_the_plain_configuration(plane: ControlPlane) -> None:
     assert endpoint["relabelings"][0]["replacement"] == job["job_name"]
 
 
+def service_account_token_is_mounted_only_for_the_api_server(plane: ControlPlane) -> None:
+    for host, is_mounted in {"kubernetes.default.svc": True, "kubernetes.default.svc.example": False}.items():
+        rendered = render(plane, f"{TLS},config.kvstore.security.jwt.jwks-url=https://{host}/openid/v1/jwks")
+        assert ("path: jwks-token" in rendered) == is_mounted, host
+
+
 def certificate_values_reach_the_nodes_and_prometheus(plane: ControlPlane) -> None:
     """Prometheus would lose its access without a certificate of its own."""
     rendered = render(plane, f"{TLS},tls.crlSecret=lists,tls.clientCertificates=required,monitoring.prometheus=operator")
@@ -278,6 +284,7 @@ def main() -> None:
         (defaults_match_the_manifests, ()),
         (invalid_values_are_rejected, ()),
         (certificate_values_reach_the_nodes_and_prometheus, ()),
+        (service_account_token_is_mounted_only_for_the_api_server, ()),
         (schedule_job_follows_node_affinity, ()),
         (schedule_job_sets_continuous_backup, ()),
         (job_sets_the_leader_zones, ()),

@@ -114,6 +114,11 @@ spec:
               {{- with .Values.tls.crlSecret }}
               - secret: { name: {{ quote . }}, items: [{ key: ca.crl, path: ca.crl }] }
               {{- end }}
+              {{- /* Nodes send the token to the JWKS URL, so mount it only if that is the API server. */}}
+              {{- if dig "kvstore" "security" "jwt" "jwks-url" "" (.Values.config | default dict) | toString | hasPrefix "https://kubernetes.default.svc/" }}
+              - serviceAccountToken: { path: jwks-token }
+              - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: jwks-ca.crt }] }
+              {{- end }}
         {{- end }}
         {{- with $backup.existingClaim }}
         - name: backups
