@@ -134,7 +134,7 @@ const MAY_BYPASS_ENCRYPTION: [&str; 12] = [
     "server/src/server/encryption",
     // Backup targets have their own encryption, and the released functions for copies take no key.
     "backup/src/target",
-    "backup/src/copy.rs",
+    "backup/src/copy",
     // These read `identity.json`, the cluster secret and `security.state`, or only list files.
     "connections/src/tls/saved_state.rs",
     "server/src/server/full_disk.rs",

@@ -5,13 +5,12 @@
 //! It appears under its name only once it is complete, verified and synced. A node with the same
 //! engine and shard count can restore it into an empty data directory.
 //!
-//! On the same file system, LSM checkpoints share SSTables with the node through hard links, and so
-//! does a restore. SSTables are immutable, so the copy never changes, but disk corruption affects
-//! both. Across file systems the files are copied.
+//! A copy shares no file with a node. LSM checkpoints use hard links, so that the shards are
+//! captured within a short time, and `unshare` then replaces the links with copies. A copy fails if
+//! it would come close to the node's disk reserve.
 //!
 //! On an encrypting node, all files of a copy, including its manifest, have the active key. The
-//! manifest's sizes and checksums describe the encrypted files. Tables with another key are copied
-//! instead of linked, so a copy fails if it would come close to the node's disk reserve.
+//! manifest's sizes and checksums describe the encrypted files.
 //!
 //! # On disk
 //!
@@ -41,6 +40,7 @@
 
 pub(crate) mod requirements;
 mod unfinished;
+mod unshare;
 
 #[cfg(test)]
 mod tests;
@@ -57,8 +57,9 @@ use serde::{Deserialize, Serialize};
 
 use self::unfinished::{UnfinishedCopy, foreign_entry};
 pub use self::unfinished::{is_unfinished_copy, remove_unfinished_copies};
+pub use self::unshare::unshare_files;
 use super::manifest::{MAGIC, seal, unseal};
-use super::target::{check_name, free_name};
+use super::target::{check_name, free_name, io_reason};
 use crate::access::Document;
 use crate::cluster::{Capability, IndexPatternExt as _, KeyGroups, ShardGroups};
 use crate::config::Engine;
@@ -277,20 +278,32 @@ impl CopySource<'_> {
     /// Writes the checkpoint of `shard` into the existing directory `parent`.
     fn checkpoint(&self, engine: &dyn StorageEngine, parent: &Path, shard: u32) -> Result<()> {
         let directory = parent.join(shard_directory(shard));
-        let Some(local) = self.local else { return Ok(engine.checkpoint(&directory)?) };
-
-        let guard = local.settings().room.reserve_guard();
-        let fits = |bytes| guard.admits_bulk(parent, bytes);
+        let fits = |bytes| self.fits(parent, bytes);
         engine.checkpoint_within(&directory, &mut || {}, &fits).map_err(|error| match error {
-            storage::Error::DiskFull { .. } => {
-                let message = format!(
-                    "no copy was created, because it must leave {} bytes free for writes (see kvstore.storage.disk-free-min); free disk space, set kvstore.backup.dir to another volume, or wait until a key conversion has finished, after which a copy shares the node's files",
-                    guard.bulk_floor()
-                );
-                Error::new(Reason::DiskFull, message)
-            }
+            storage::Error::DiskFull { .. } => self.no_space(),
             error => error.into(),
         })
+    }
+
+    /// Replaces the hard links of the checkpoints in `directory` with copies.
+    fn unshare(&self, directory: &Path) -> Result<()> {
+        let copied = unshare_files(directory, &|bytes| self.fits(directory, bytes));
+        copied.map_err(|error| match io_reason(&error) {
+            Reason::DiskFull => self.no_space(),
+            _ => failed("copy the tables in", directory, error),
+        })
+    }
+
+    fn fits(&self, directory: &Path, bytes: u64) -> bool {
+        self.local.is_none_or(|it| it.settings().room.reserve_guard().admits_bulk(directory, bytes))
+    }
+
+    fn no_space(&self) -> Error {
+        let floor = self.local.map_or(0, |it| it.settings().room.reserve_guard().bulk_floor());
+        let message = format!(
+            "no copy was created, because it must leave {floor} bytes free for writes (see kvstore.storage.disk-free-min), and needs as much space as the node's data; free disk space, or set kvstore.backup.dir to another volume"
+        );
+        Error::new(Reason::DiskFull, message)
     }
 }
 
@@ -359,6 +372,8 @@ fn write(source: &CopySource<'_>, path: &Path) -> Result<CopySummary> {
         etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
     }
+
+    source.unshare(path)?;
 
     let mut files = Vec::new();
     collect(path, "", &mut files)?;

@@ -162,9 +162,10 @@ async fn copy_of_a_node_with_a_corrupt_table_fails() {
     }
     kvstore(&node, &["backup", "create", "--name", "first"], b"").done();
 
-    // The copy shares its tables with the node through hard links.
     let copied = files(place.path());
-    let table = copied.iter().max_by_key(|file| file.metadata().expect("exists").len());
+    let live = files(&node.data());
+    let tables = live.iter().filter(|file| file.extension().is_some_and(|it| it == "sst"));
+    let table = tables.max_by_key(|file| file.metadata().expect("exists").len());
     let table = table.expect("a table");
     let content = std::fs::read(table).expect("reads");
     let middle = content.len() / 2;

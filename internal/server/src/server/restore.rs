@@ -103,6 +103,9 @@ pub fn restore_node(
         };
         (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
     })?;
+    // The engine has linked the backup's tables, so a flipped bit would corrupt the backup too.
+    backup::copy::unshare_files(directory, &|_| true)
+        .map_err(|error| Error::file("copy the backup's tables into", directory, error))?;
 
     let layout = Some(groups).filter(|it| it.generation() > 0 || it.layout.key_groups.is_some());
     Identity::restored(&*fs, directory, settings, layout, manifest.is_etcd_mode())?;
