@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::job::seconds;
 use super::manifest::{BackupManifest, path_of};
 use super::node_target::{TargetSettings, on_thread, unusable};
-use super::target::{BackupTarget, Depth, NAME_FORMAT, StoredFile};
+use super::target::{BackupTarget, Depth, NAME_FORMAT, Retries, StoredFile};
 use crate::error::Result;
 use crate::proto::admin::StoredBackup;
 
@@ -79,7 +79,7 @@ impl Catalog {
     async fn page(&mut self, query: &PageQuery) -> Result<CatalogPage> {
         // Open the target only if needed, because opening it sends a request.
         let opened = OnceCell::new();
-        let target = || opened.get_or_try_init(|| query.settings.open());
+        let target = || opened.get_or_try_init(|| query.settings.open(Retries::Brief));
         match &self.listed {
             Some((at, jobs, result)) if at.elapsed() < MAX_AGE && *jobs >= query.jobs_ended => {
                 result.clone()?;
@@ -177,7 +177,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let url = Some(directory.path().display().to_string());
         let settings = TargetSettings { url, key_file: None, requires_key: false, reserve: None };
-        let target = settings.open().await.expect("it opens");
+        let target = settings.open(Retries::Full).await.expect("it opens");
         let cluster = Uuid::from_u128(1);
         let manifest = BackupManifest::new((cluster, "lsm".to_owned()), 5, true, None, Vec::new());
         // Write the newest first, so that modification times give the wrong order.

@@ -10,6 +10,9 @@
 //!
 //! Claims are renewed periodically. A claim that is old by the target's clock was left by a crash,
 //! and is ignored.
+//!
+//! In a bucket that forbids overwrites and deletes, further files renew a claim (`CLAIM.ID`) and
+//! release it (`CLAIM.ended`).
 
 use std::time::Duration;
 
@@ -17,11 +20,14 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::manifest::path_of;
-use super::target::BackupTarget;
+use super::target::{BackupTarget, Fault};
 use crate::cluster::key_hash;
 use crate::error::{Error, Reason, Result};
 
 const FOLDER: &str = "running";
+
+/// The suffix of the file that releases a claim which cannot be deleted.
+const ENDED: &str = ".ended";
 
 /// The interval at which a running backup or prune renews its claim file.
 const RENEW_AFTER: Duration = Duration::from_secs(30);
@@ -113,7 +119,11 @@ impl Claim {
         };
         Ok(there.iter().any(|(path, other)| {
             let age = own.changed.duration_since(other.changed).unwrap_or_default();
-            *path != self.0 && path.starts_with(prefix) && age < work.expires_after()
+            let claim = path.split('.').next().unwrap_or(path);
+            let has_ended = there
+                .get(&format!("{claim}{ENDED}"))
+                .is_some_and(|end| end.changed >= other.changed);
+            claim != self.0 && path.starts_with(prefix) && age < work.expires_after() && !has_ended
         }))
     }
 
@@ -141,7 +151,7 @@ impl Claim {
             let mut renewed = Instant::now();
             loop {
                 sleep(RENEW_AFTER).await;
-                match place.touch(&self.0).await {
+                match self.renew(place).await {
                     Ok(()) => renewed = Instant::now(),
                     // Renewals keep failing, so abort the work well before other processes consider
                     // the claim expired.
@@ -157,9 +167,20 @@ impl Claim {
         }
     }
 
+    async fn renew(&self, place: &BackupTarget) -> Result<()> {
+        match place.touch(&self.0).await {
+            Err(error) if Fault::Locked.caused(&error) => {
+                place.touch(&format!("{}.{}", self.0, Uuid::new_v4())).await
+            }
+            result => result,
+        }
+    }
+
     /// Releases the claim. If that fails, the claim expires on its own.
     pub(super) async fn end(self, place: &BackupTarget) {
-        let _ = place.remove([&self.0]).await;
+        if place.remove([&self.0]).await.is_err_and(|error| Fault::Locked.caused(&error)) {
+            let _ = place.touch(&format!("{}{ENDED}", self.0)).await;
+        }
     }
 }
 

@@ -267,7 +267,7 @@ async fn store(
     let mut there = place.list("tables").await?;
 
     let (seed, _) = fence.run.as_u64_pair();
-    scrub(place, &contents, &mut there, seed, progress).await;
+    scrub(place, &contents, &mut there, seed, progress).await?;
 
     let wanted = missing(&name, &contents, &there);
     let new_bytes = wanted.iter().map(|wanted| wanted.file.bytes).sum();

@@ -7,7 +7,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::sync::oneshot;
 
 use super::cipher::Key;
-use super::target::BackupTarget;
+use super::target::{BackupTarget, Retries};
 use crate::error::{Error, Reason, Result};
 use crate::raft::ReserveGuard;
 use crate::tasks::{ErasedResult, downcast};
@@ -29,17 +29,17 @@ impl TargetSettings {
     }
 
     /// Like [`Self::open`], for writing backups or restore points.
-    pub(super) async fn open_for_writing(&self) -> Result<BackupTarget> {
+    pub(super) async fn open_for_writing(&self, retries: Retries) -> Result<BackupTarget> {
         if self.requires_key && self.url.is_some() && self.key_file.is_none() {
             return Err(unusable(
                 "the node encrypts its data, but its backups would be plaintext; set kvstore.backup.key-file and a new kvstore.backup.url, or set kvstore.backup.allow-plaintext: true",
             ));
         }
-        self.open().await
+        self.open(retries).await
     }
 
     /// Opens the target. May block, so call it within [`on_thread`].
-    pub(super) async fn open(&self) -> Result<BackupTarget> {
+    pub(super) async fn open(&self, retries: Retries) -> Result<BackupTarget> {
         let url = self.url.as_deref();
         let url =
             url.ok_or_else(|| unusable("kvstore.backup.url is not set; set it on every node"))?;
@@ -49,7 +49,9 @@ impl TargetSettings {
                 "kvstore.backup.url contains credentials; pass them in environment variables",
             ));
         }
-        Ok(BackupTarget::open(url, self.key()?).await?.guarded_by(self.reserve.clone()))
+        Ok(BackupTarget::open_with(url, self.key()?, retries)
+            .await?
+            .guarded_by(self.reserve.clone()))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use encryption::scratch_file_system;
 use futures::future::BoxFuture;
@@ -11,9 +12,9 @@ use tempfile::TempDir;
 
 use super::Progress;
 use super::etcd_mode::is_in_etcd_mode;
-use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of};
+use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of, unseal};
 use super::points::Overlay;
-use super::target::{BackupTarget, check_name, scratch};
+use super::target::{BackupTarget, Depth, Fault, StoredFile, check_name, scratch};
 use crate::cluster::{IndexCatalog, QuotaCatalog};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
@@ -54,6 +55,8 @@ pub struct BackupListing {
     pub name: String,
     /// The backup's manifest, or the error from reading the manifest.
     pub contents: Result<BackupManifest>,
+    /// When the manifest was written, by the target's clock.
+    pub written: SystemTime,
 }
 
 /// The result of [`check`].
@@ -67,9 +70,11 @@ pub struct VerifyReport {
     pub bytes: u64,
     /// The missing and corrupt files.
     pub damage: Vec<CorruptFile>,
+    /// The files that could not be read, and may be intact.
+    pub unreadable: Vec<CorruptFile>,
 }
 
-/// A file that is missing or corrupt.
+/// A file that is missing, corrupt or unreadable.
 #[derive(Debug, Serialize)]
 pub struct CorruptFile {
     /// The file's path and what is wrong with it.
@@ -82,20 +87,23 @@ pub struct CorruptFile {
 ///
 /// # Errors
 ///
-/// If the target cannot be listed.
+/// If the target is unavailable.
 pub async fn list(place: &BackupTarget) -> Result<Vec<BackupListing>> {
     let lists = place.list("backups").await?;
-    let names = lists.keys().filter_map(|path| {
+    let names = lists.into_iter().filter_map(|(path, file)| {
         let name = path.strip_prefix("backups/")?.strip_suffix(".json")?;
-        (!name.contains('/')).then(|| name.to_owned())
+        (!name.contains('/')).then(|| (name.to_owned(), file))
     });
-    let read = async |name: String| {
-        let contents = read_manifest(place, &name).await;
+    let read = async |(name, file): (String, StoredFile)| {
+        let contents = match read_manifest(place, &name).await {
+            Err(error) if Fault::Outage.caused(&error) => return Err(error),
+            contents => contents,
+        };
         // A concurrent prune may have removed the backup since the listing.
         let is_pruned = contents.is_err() && matches!(place.read(&path_of(&name)).await, Ok(None));
-        (!is_pruned).then_some(BackupListing { name, contents })
+        Ok((!is_pruned).then_some(BackupListing { name, contents, written: file.changed }))
     };
-    let found: Vec<_> = stream::iter(names).map(read).buffered(LISTS_MAX).collect().await;
+    let found: Vec<_> = stream::iter(names).map(read).buffered(LISTS_MAX).try_collect().await?;
     let mut found: Vec<_> = found.into_iter().flatten().collect();
     found.sort_by_key(|found| found.contents.as_ref().map_or(u64::MAX, |listed| listed.made_ms));
     Ok(found)
@@ -113,8 +121,14 @@ async fn read(place: &BackupTarget, name: &str) -> Result<(BackupManifest, u32)>
         let message = format!("there is no backup {name:?}: {} is missing", place.show(&path));
         Error::new(Reason::FailedPrecondition, message)
     })?;
-    let damaged =
-        |damage: String| Error::new(Reason::Corruption, format!("{}: {damage}", place.show(&path)));
+    let damaged = |cause: String| {
+        let message = format!("{}: {cause}", place.show(&path));
+        // A later release may have written a manifest whose checksum matches.
+        match unseal(&content) {
+            Ok(_) => Fault::Unsupported.error(message),
+            Err(_) => Error::new(Reason::Corruption, message),
+        }
+    };
     let listed = BackupManifest::decode(&content).map_err(damaged)?;
     Ok((listed, crc32c::crc32c(&content)))
 }
@@ -137,7 +151,7 @@ pub async fn newest(place: &BackupTarget) -> Result<String> {
         );
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
-    let Some(BackupListing { name, contents }) = found.pop() else {
+    let Some(BackupListing { name, contents, .. }) = found.pop() else {
         let message = format!("{} has no backups", place.show(""));
         return Err(Error::new(Reason::FailedPrecondition, message));
     };
@@ -149,7 +163,7 @@ pub async fn newest(place: &BackupTarget) -> Result<String> {
 ///
 /// # Errors
 ///
-/// If the target cannot be listed. Corruption is returned in the report, not as an error.
+/// If the target is unavailable. Corrupt and unreadable files are returned in the report.
 pub async fn check(
     place: &BackupTarget,
     names: &[String],
@@ -172,7 +186,7 @@ pub async fn check(
                 }
                 shards.push((name, contents));
             }
-            Err(error) => checked.note(error.message().to_owned(), [name.clone()].into()),
+            Err(error) => checked.note(error, [name.clone()].into())?,
         }
     }
 
@@ -184,17 +198,17 @@ pub async fn check(
     there.extend(place.list("backups").await?);
     let mut broken = BTreeSet::new();
     for (path, (bytes, uid, backups)) in files {
-        let damage = match (there.get(&path).map(|found| found.bytes), uid) {
-            (None, _) => Some("the file is missing".to_owned()),
+        let result = match (there.get(&path).map(|found| found.bytes), uid) {
+            (None, _) => Err(corrupt(place, &path, "the file is missing")),
             (Some(found), _) if found != bytes => {
-                Some(format!("the file has {found} bytes, not {bytes}"))
+                Err(corrupt(place, &path, &format!("the file has {found} bytes, not {bytes}")))
             }
-            (_, Some(uid)) if deep => check_file(place, &path, uid).await.err(),
-            _ => None,
+            (_, Some(uid)) if deep => check_file(place, &path, uid).await,
+            _ => Ok(()),
         };
         progress.advance(bytes);
-        if let Some(damage) = damage {
-            checked.note(format!("{}: {damage}", place.show(&path)), backups);
+        if let Err(error) = result {
+            checked.note(error, backups)?;
             broken.insert(path);
         }
     }
@@ -204,29 +218,54 @@ pub async fn check(
             let is_broken =
                 shard.files.iter().any(|it| broken.contains(&it.path(name, shard.shard)));
             if !is_broken && let Err(error) = check_shard(place, name, contents, shard).await {
-                checked.note(error.message().to_owned(), [(*name).clone()].into());
+                checked.note(error, [(*name).clone()].into())?;
             }
         }
+    }
+
+    // A concurrent prune removes a manifest before its files, which are then not missing.
+    if !checked.damage.is_empty() {
+        let manifests = place.list_to("backups", Depth::Shallow).await?;
+        checked.damage.retain_mut(|file| {
+            file.backups.retain(|name| manifests.contains_key(&path_of(name)));
+            !file.backups.is_empty()
+        });
     }
     Ok(checked)
 }
 
 impl VerifyReport {
-    fn note(&mut self, what: String, backups: BTreeSet<String>) {
-        self.damage.push(CorruptFile { what, backups });
+    /// Records a file that `backups` need. Returns an outage instead, because it affects every file.
+    pub(super) fn note(&mut self, error: Error, backups: BTreeSet<String>) -> Result<()> {
+        if Fault::Outage.caused(&error) {
+            return Err(error);
+        }
+
+        let is_corrupt = error.reason() == Reason::Corruption;
+        let files = if is_corrupt { &mut self.damage } else { &mut self.unreadable };
+        files.push(CorruptFile { what: error.message().to_owned(), backups });
+        Ok(())
     }
 }
 
+fn corrupt(place: &BackupTarget, path: &str, cause: &str) -> Error {
+    Error::new(Reason::Corruption, format!("{}: {cause}", place.show(path)))
+}
+
 /// Verifies the contents of an SSTable.
-async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Result<(), String> {
-    let files = scratch().map_err(|error| error.to_string())?;
+pub(super) async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Result<()> {
+    let files = scratch()?;
     let file = files.path().join("table");
-    place.fetch(path, &file).await.map_err(|error| error.message().to_owned())?;
+    place.fetch(path, &file).await?;
+
     blocking(|| check_table(&*scratch_file_system(), &file, uid)).map_err(|error| match error {
         storage::Error::Corruption { offset, detail, .. } => {
-            format!("at offset {offset}: {detail}")
+            corrupt(place, path, &format!("at offset {offset}: {detail}"))
         }
-        other => other.to_string(),
+        other => {
+            let message = format!("cannot verify {}: {other}", place.show(path));
+            Error::new(Reason::FailedPrecondition, message)
+        }
     })
 }
 

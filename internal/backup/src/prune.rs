@@ -234,9 +234,11 @@ async fn prune_now(
     let mut contents = BTreeMap::new();
     let mut clusters: BTreeMap<Uuid, Vec<(&str, &BackupManifest)>> = BTreeMap::new();
     let found = list(place).await?;
-    for BackupListing { name, contents: listed } in &found {
+    for BackupListing { name, contents: listed, .. } in &found {
         let listed = listed.as_ref().map_err(|error| {
-            let message = format!("nothing was removed, because a backup is corrupt: {error}");
+            let message = format!(
+                "nothing was removed, because the backup {name} may need any file: {error}"
+            );
             Error::new(error.reason(), message)
         })?;
         clusters.entry(listed.cluster).or_default().push((name.as_str(), listed));
@@ -277,15 +279,20 @@ async fn prune_now(
         }
     }
 
-    let (stay, go): (Vec<_>, Vec<_>) =
-        found.iter().map(|found| found.name.clone()).partition(|name| kept.contains(name.as_str()));
+    let names = found.iter().map(|found| found.name.as_str());
     if !dry_run {
+        let expired: Vec<_> = names.clone().filter(|name| !kept.contains(name)).collect();
         // Log first, because a removal that fails may still have deleted some backups.
-        for name in &go {
+        for name in &expired {
             logging::info!(name, "removing a backup that the retention policy does not keep");
         }
-        place.remove(&go.iter().map(|name| path_of(name)).collect::<Vec<_>>()).await?;
+
+        // A backup that the bucket's retention policy protects keeps its files.
+        let manifests: Vec<_> = expired.iter().map(|name| path_of(name)).collect();
+        let locked = place.remove_unlocked(&manifests).await?;
+        kept.extend(expired.into_iter().filter(|name| locked.contains(&path_of(name))));
     }
+    let (stay, go) = names.map(str::to_owned).partition(|name| kept.contains(name.as_str()));
     report.summary = PruneSummary { kept: stay, removed: go, postponed, ..report.summary };
     if postponed {
         return Ok(report);
@@ -297,9 +304,13 @@ async fn prune_now(
     report.summary.files += unneeded.len() as u64;
     report.summary.bytes += unneeded.values().sum::<u64>();
     if !dry_run {
-        let unneeded: Vec<_> = unneeded.into_keys().collect();
+        let sizes = unneeded;
+        let unneeded: Vec<_> = sizes.keys().cloned().collect();
         for files in unneeded.chunks(FILES_MAX) {
-            place.remove(files).await?;
+            for locked in place.remove_unlocked(files).await? {
+                report.summary.files -= 1;
+                report.summary.bytes -= sizes[&locked];
+            }
             // Yield so that the claim can be renewed, because deleting from a local directory never
             // yields on its own.
             tokio::task::yield_now().await;

@@ -27,6 +27,7 @@ use super::points::Base;
 use super::prepared::list;
 use super::prune::{PruneSummary, Retention, prune_cluster};
 use super::source::{Source, Trigger};
+use super::target::Retries;
 use super::{BackupError, BackupManifest, BackupTarget, Progress as _};
 use crate::cluster::{
     BackupJob, BackupPlan, BaseRecords as _, Capability, ClusterState, CompletedBackup,
@@ -200,7 +201,7 @@ impl Scheduler {
     /// but the backup still counts as successful and is not retried early.
     async fn create_and_prune(&self, scheduled: bool) -> Result<AttemptOutcome, BackupError> {
         let begun = SystemClock.now();
-        let target = self.agent.target_settings()?.open_for_writing().await?;
+        let target = self.agent.target_settings()?.open_for_writing(Retries::Full).await?;
         let trigger = if scheduled { self.trigger(&target, begun).await? } else { Trigger::Manual };
         let prunes = trigger == Trigger::Regular;
 
@@ -321,7 +322,7 @@ impl Scheduler {
         let stopping = stopping.clone();
         let work = move || async move {
             let prune = async {
-                let target = scheduler.agent.target_settings()?.open().await?;
+                let target = scheduler.agent.target_settings()?.open(Retries::Full).await?;
                 scheduler.prune(&target, false).await.map(|pruned| pruned.postponed)
             };
             stopping.run_until_cancelled(Box::pin(prune)).await.unwrap_or(Ok(false))

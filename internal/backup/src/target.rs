@@ -8,11 +8,14 @@
 
 mod bucket;
 mod directory;
+mod fault;
+mod google_metadata;
+mod provider;
 #[cfg(test)]
 mod tests;
 mod watchdog;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -25,6 +28,8 @@ use tempfile::TempDir;
 
 use self::bucket::Bucket;
 use self::directory::Directory;
+pub(crate) use self::fault::Fault;
+pub(crate) use self::provider::Retries;
 use super::cipher::{self, Key, contents_bytes};
 use crate::error::{Error, Reason, Result};
 use crate::raft::ReserveGuard;
@@ -82,12 +87,17 @@ impl BackupTarget {
     /// INVALID_REQUEST for an unsupported URL. FAILED_PRECONDITION if credentials are missing or
     /// rejected, or the existing backups use a different key.
     pub async fn open(text: &str, key: Option<Key>) -> Result<Self> {
+        Self::open_with(text, key, Retries::Full).await
+    }
+
+    /// Like [`Self::open`], with a choice of `retries`.
+    pub(super) async fn open_with(text: &str, key: Option<Key>, retries: Retries) -> Result<Self> {
         let kind = match text.split_once("://") {
             Some((scheme, rest)) => {
                 let texts = std::env::vars_os().filter_map(|(name, value)| {
                     Some((name.into_string().ok()?, value.into_string().ok()?))
                 });
-                Kind::Bucket(Bucket::open(scheme, rest, texts)?)
+                Kind::Bucket(Bucket::open(scheme, rest, texts, retries)?)
             }
             None => Kind::Directory(Directory::new(text)),
         };
@@ -199,7 +209,7 @@ impl BackupTarget {
         Ok(Some(opened))
     }
 
-    /// True if the file exists and starts with `magic`. In an encrypted target, checks for the
+    /// True if the file is readable and starts with `magic`. In an encrypted target, checks for the
     /// magic number of encrypted files instead.
     pub(super) async fn has_magic(&self, path: &str, magic: &[u8]) -> Result<bool> {
         let magic = if self.key.is_some() { &cipher::MAGIC[..] } else { magic };
@@ -209,6 +219,15 @@ impl BackupTarget {
             Kind::Bucket(bucket) => bucket.read_head(&path, bytes).await?,
         };
         Ok(head == magic)
+    }
+
+    /// Checks that a file, which must not be empty, can be read. Transfers only one byte.
+    pub(super) async fn check_readable(&self, path: &str) -> Result<()> {
+        let path = self.path(path);
+        match &self.kind {
+            Kind::Directory(directory) => blocking(|| directory.check_readable(&path)),
+            Kind::Bucket(bucket) => bucket.check_readable(&path).await,
+        }
     }
 
     /// Durably writes a small file such as a manifest.
@@ -311,6 +330,17 @@ impl BackupTarget {
             Kind::Directory(directory) => blocking(|| directory.remove(&paths)),
             Kind::Bucket(bucket) => bucket.remove(&paths).await,
         }
+    }
+
+    /// Like [`Self::remove`], but skips and returns the files that a bucket's retention policy protects.
+    pub(super) async fn remove_unlocked(&self, paths: &[String]) -> Result<BTreeSet<String>> {
+        let Kind::Bucket(bucket) = &self.kind else {
+            return self.remove(paths).await.map(|()| BTreeSet::new());
+        };
+
+        let stored: Vec<_> = paths.iter().map(|path| self.path(path)).collect();
+        let locked = bucket.remove_unlocked(&stored).await?;
+        Ok(paths.iter().filter(|path| locked.contains(&self.path(path))).cloned().collect())
     }
 
     /// Removes the backup directories that became empty when the files `removed` were deleted, and

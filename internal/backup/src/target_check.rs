@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::agent::Agent;
 use super::node_target::{TargetSettings, on_thread, unusable};
 use super::rpc::BackupRequest;
-use super::target::Depth;
+use super::target::{Depth, Retries};
 use crate::cluster::{Capability, ClusterState, NodeName, RetentionPolicy, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -40,21 +40,21 @@ pub(super) enum ProbeStep {
 
 impl TargetSettings {
     async fn probe(&self, id: Uuid, step: ProbeStep) -> Result<()> {
-        let target = self.open_for_writing().await?;
+        let target = self.open_for_writing(Retries::Brief).await?;
         let key_name = self.key()?.map(|key| key.name().as_bytes().to_vec()).unwrap_or_default();
         // Write outside the key's folder, because creating the folder binds the target to the key.
         let root = target.without_key();
 
         match step {
             ProbeStep::Mark => root.write(&marker(id), &key_name).await,
-            ProbeStep::Unmark => root.remove([&marker(id)]).await,
+            ProbeStep::Unmark => root.remove_unlocked(&[marker(id)]).await.map(drop),
             ProbeStep::Check => {
                 drop(target.staging_dir()?);
                 target.list_to("backups", Depth::Shallow).await?;
 
                 let own = marker(Uuid::new_v4());
                 root.write(&own, b"").await?;
-                root.remove([&own]).await?;
+                root.remove_unlocked(&[own]).await?;
 
                 match root.read(&marker(id)).await? {
                     Some(name) if name == key_name => Ok(()),

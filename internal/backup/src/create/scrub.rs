@@ -1,7 +1,8 @@
 //! Scrubbing of the SSTables that an incremental backup reuses.
 //!
 //! Reading all of them would make every backup as expensive as a full one. A large backup therefore
-//! verifies a random sample, and the remaining SSTables only if the sample has a corrupt one.
+//! verifies a random sample, and the remaining SSTables only if the sample has a corrupt one. It
+//! reads one byte of every SSTable, because a lifecycle rule may have archived any of them.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +12,24 @@ use super::FILES_MAX;
 use crate::Progress;
 use crate::error::{Error, Reason, Result};
 use crate::manifest::BackupManifest;
-use crate::raft::blocking::blocking;
-use crate::storage::check_table;
-use crate::target::{BackupTarget, StoredFile, scratch};
+use crate::prepared::check_file;
+use crate::target::{BackupTarget, Fault, StoredFile};
+
+/// Maximum concurrent reads of a first byte.
+const PROBES_MAX: usize = 16;
 
 /// The minimum size of a sample. Up to this size, all reused SSTables are verified.
 const SAMPLE_BYTES_MIN: u64 = 256 << 20;
 
 /// A sample has at least the reused bytes divided by this number.
 const SAMPLE_DIVISOR: u64 = 16;
+
+/// How much of an SSTable is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Check {
+    FirstByte,
+    Contents,
+}
 
 #[derive(PartialEq, Eq)]
 struct ReusedTable {
@@ -28,39 +38,68 @@ struct ReusedTable {
     bytes: u64,
 }
 
-/// Verifies SSTables of `manifest` that are `stored` already, and removes the corrupt ones from that
-/// listing, so that they are uploaded again.
+/// Checks the SSTables of `manifest` that are `stored` already, and removes the corrupt and the
+/// unreadable ones from that listing, so that they are uploaded again. Fails during an outage.
 pub(super) async fn scrub(
     target: &BackupTarget,
     manifest: &BackupManifest,
     stored: &mut BTreeMap<String, StoredFile>,
     seed: u64,
     progress: &dyn Progress,
-) {
+) -> Result<()> {
+    let mut failures = check_all(target, reused_tables(manifest, stored), Check::FirstByte).await?;
+    stored.retain(|path, _| !failures.contains_key(path));
+
     let mut sample = reused_tables(manifest, stored);
     let rest = keep_sample(&mut sample, seed);
-    let mut has_corruption = false;
+    failures.extend(check_all(target, sample, Check::Contents).await?);
+    if failures.values().any(|error| error.reason() == Reason::Corruption) {
+        failures.extend(check_all(target, rest, Check::Contents).await?);
+    }
+    stored.retain(|path, _| !failures.contains_key(path));
 
-    for tables in [sample, rest] {
-        let check = |table: ReusedTable| async move { (verify(target, &table).await, table.path) };
-        let checks = stream::iter(tables).map(check).buffer_unordered(FILES_MAX);
+    let (corrupt, unreadable): (Vec<_>, Vec<_>) =
+        failures.iter().partition(|(_, error)| error.reason() == Reason::Corruption);
+    for (path, _) in corrupt {
+        progress.warn(&format!("replacing the corrupt file {}", target.show(path)));
+    }
+    if let Some((path, _)) = unreadable.first() {
+        progress.warn(&format!(
+            "uploading archived or unreadable files again ({} in all), such as {}",
+            unreadable.len(),
+            target.show(path)
+        ));
+    }
+    Ok(())
+}
 
-        for (result, path) in checks.collect::<Vec<_>>().await {
-            match result {
-                Ok(()) => {}
-                Err(error) if error.reason() == Reason::Corruption => {
-                    progress.warn(&format!("replacing the corrupt file {}", target.show(&path)));
-                    stored.remove(&path);
-                    has_corruption = true;
-                }
-                Err(error) => progress.warn(&format!("cannot verify a reused file: {error}")),
-            }
-        }
+/// Returns the error of each table that fails `check`, by its path.
+async fn check_all(
+    target: &BackupTarget,
+    tables: Vec<ReusedTable>,
+    check: Check,
+) -> Result<BTreeMap<String, Error>> {
+    let run = |table: ReusedTable| async move {
+        // Let the backup renew its claims, because reading a local directory never yields.
+        tokio::task::yield_now().await;
+        let result = match check {
+            Check::FirstByte => target.check_readable(&table.path).await,
+            Check::Contents => check_file(target, &table.path, table.uid).await,
+        };
+        (table.path, result)
+    };
+    let concurrency = if check == Check::FirstByte { PROBES_MAX } else { FILES_MAX };
+    let mut results = stream::iter(tables).map(run).buffer_unordered(concurrency);
 
-        if !has_corruption {
-            break;
+    let mut failures = BTreeMap::new();
+    while let Some((path, result)) = results.next().await {
+        match result {
+            Ok(()) => {}
+            Err(error) if Fault::Outage.caused(&error) => return Err(error),
+            Err(error) => drop(failures.insert(path, error)),
         }
     }
+    Ok(failures)
 }
 
 fn reused_tables(
@@ -88,18 +127,6 @@ fn keep_sample(tables: &mut Vec<ReusedTable>, seed: u64) -> Vec<ReusedTable> {
         count += 1;
     }
     tables.split_off(count)
-}
-
-async fn verify(target: &BackupTarget, table: &ReusedTable) -> Result<()> {
-    // Let the backup renew its claims, because reading a local directory never yields.
-    tokio::task::yield_now().await;
-
-    let directory = scratch()?;
-    let file = directory.path().join("table");
-    target.fetch(&table.path, &file).await?;
-
-    blocking(|| check_table(&*encryption::scratch_file_system(), &file, table.uid))
-        .map_err(|error| Error::new(Reason::Corruption, error.to_string()))
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use crate::proto::admin::{
     self, GetContinuousBackupRequest, GetContinuousBackupResponse, RestorableWindow, RestoreGap,
 };
 use crate::router::Router;
+use crate::target::Retries;
 use crate::tasks::spawn;
 use crate::util::time::{Clock as _, SystemClock};
 use crate::{Agent, BackupTarget};
@@ -203,7 +204,7 @@ impl Archiver {
         let writer = match writer {
             Some(writer) => writer,
             unopened => {
-                let target = self.agent.target_settings()?.open_for_writing().await?;
+                let target = self.agent.target_settings()?.open_for_writing(Retries::Full).await?;
                 let clock = Arc::new(SystemClock);
                 unopened.insert(PointWriter::new(reads.clone(), target, clock, &self.location)?)
             }
@@ -323,7 +324,7 @@ impl Agent {
         let cluster = self.node()?.cluster();
         let list = move || async move {
             let started = Instant::now();
-            let target = settings.open().await?;
+            let target = settings.open(Retries::Brief).await?;
             let index = PointIndex::of_cluster(&target, cluster).await?;
             let all = index.windows();
             let newest = &all[all.len().saturating_sub(WINDOWS_MAX)..];

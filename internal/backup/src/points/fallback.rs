@@ -7,6 +7,7 @@ use super::format::{Base, PointManifest, PointName};
 use super::index::PointIndex;
 use crate::error::{Error, Reason, Result};
 use crate::manifest::path_of;
+use crate::target::Fault;
 use crate::{BackupTarget, read_manifest};
 
 /// Maximum number of bases that are tried, because each attempt may download a whole backup.
@@ -34,6 +35,16 @@ impl PointIndex {
         Ok(choice)
     }
 
+    /// Returns the name of the backup that the point `name` records as its base. The point has all
+    /// data of that backup.
+    pub async fn recorded_base(
+        &self,
+        target: &BackupTarget,
+        name: PointName,
+    ) -> Result<Option<String>> {
+        Ok(PointManifest::read(target, self.cluster, name).await?.base.map(|base| base.name))
+    }
+
     /// Calls `read` with the bases of the point `name`, newest first, until it finds no corruption.
     /// If no base is intact, returns the error of the newest.
     pub(super) async fn read_intact_base<T>(
@@ -57,8 +68,7 @@ impl PointIndex {
                 Ok(value) => return Ok((BaseChoice { base, corruption }, value)),
                 Err(error) => error,
             };
-            let is_corrupt = error.reason() == Reason::Corruption;
-            if !is_corrupt && target.has_magic(&path_of(&base.name), b"{").await? {
+            if !is_lost(target, &base, &error).await {
                 return Err(error);
             }
 
@@ -67,4 +77,13 @@ impl PointIndex {
         }
         Err(corruption.unwrap_or_else(|| self.incomplete(target, name)))
     }
+}
+
+/// True if `error` shows that `base` is corrupt or missing, and not merely unreadable for now.
+async fn is_lost(target: &BackupTarget, base: &Base, error: &Error) -> bool {
+    if Fault::Outage.caused(error) {
+        return false;
+    }
+    error.reason() == Reason::Corruption
+        || matches!(target.read(&path_of(&base.name)).await, Ok(None))
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `points/index/CLUSTER/TIME-ID-CHAIN-ANCHOR-INTERVAL-KIND.json` | a point's manifest, which is written last |
 //! | `points/index/CLUSTER/base` | the newest backup that has an anchor |
+//! | `points/index/CLUSTER/base-NAME` | the same, if the bucket forbids overwriting `base` |
 //! | `points/index/CLUSTER/head` | the restorable point that was written last |
 //! | `points/index/CLUSTER/writer-ID` | the history of a writer, if the cluster has several |
 //! | `points/data/CLUSTER/TIME-ID-CHAIN-NUMBER.seg` | a segment: one Zstandard frame with the rows of `shard/export` |
@@ -24,7 +25,7 @@ use crate::error::{Error, Reason, Result};
 use crate::manifest::{seal, unseal};
 use crate::raft::blocking::blocking;
 use crate::shard::export::ShardSummary;
-use crate::target::BackupTarget;
+use crate::target::{BackupTarget, Fault};
 use crate::types::ShardId;
 
 pub(super) const INDEX: &str = "points/index";
@@ -146,7 +147,11 @@ impl PointName {
 
     /// Records this point as the cluster's newest, even if other points have later times.
     pub(super) async fn publish_as_head(self, target: &BackupTarget, cluster: Uuid) -> Result<()> {
-        write_json(target, &Self::head_path(cluster), &self).await
+        match write_json(target, &Self::head_path(cluster), &self).await {
+            // A bucket may forbid overwrites. Readers also consider the point with the latest time.
+            Err(error) if Fault::Locked.caused(&error) => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns the head that was published last. Newer points may have been written since.
@@ -204,12 +209,31 @@ impl PointName {
 impl Base {
     /// Offers this backup to the cluster's archiver. The backup must be complete.
     pub(crate) async fn publish(&self, target: &BackupTarget, cluster: Uuid) -> Result<()> {
-        write_json(target, &Self::path(cluster), self).await
+        match write_json(target, &Self::path(cluster), self).await {
+            Err(error) if Fault::Locked.caused(&error) => {
+                write_json(target, &format!("{}-{}", Self::path(cluster), self.name), self).await
+            }
+            result => result,
+        }
     }
 
-    /// Returns the backup that was published last.
-    pub(super) async fn published(target: &BackupTarget, cluster: Uuid) -> Result<Option<Self>> {
-        read_json(target, &Self::path(cluster)).await
+    /// Returns the backup that was published last. The cluster has `recorded` the name of its last
+    /// base, which locates that base in a bucket that forbids overwrites.
+    pub(super) async fn published(
+        target: &BackupTarget,
+        cluster: Uuid,
+        recorded: Option<&str>,
+    ) -> Result<Option<Self>> {
+        let path = Self::path(cluster);
+        let base: Option<Self> = unless_corrupt(read_json(target, &path).await)?.flatten();
+
+        match recorded.filter(|name| base.as_ref().is_none_or(|base| base.name != *name)) {
+            Some(name) => {
+                let named = unless_corrupt(read_json(target, &format!("{path}-{name}")).await)?;
+                Ok(named.flatten().or(base))
+            }
+            None => Ok(base),
+        }
     }
 
     fn path(cluster: Uuid) -> String {
@@ -246,7 +270,7 @@ impl PointManifest {
                 "the restore point has version {}; this release reads versions {VERSION} to {VERSION_HISTORY_TIMES}",
                 manifest.version
             );
-            return Err(corrupt(target, &path, &cause));
+            return Err(Fault::Unsupported.error(format!("{}: {cause}", target.show(&path))));
         }
         // Times decrease strictly, so every walk along the predecessors ends.
         if manifest.name != name
@@ -312,15 +336,23 @@ pub(super) async fn read_json<T: DeserializeOwned>(
     let Some(content) = target.read(path).await? else { return Ok(None) };
     let json = unseal(&content).map_err(|cause| corrupt(target, path, &cause))?;
     serde_json::from_slice(json).map(Some).map_err(|error| {
-        corrupt(target, path, &format!("the file has an unsupported format: {error}"))
+        let shown = target.show(path);
+        Fault::Unsupported.error(format!("{shown}: the file has an unsupported format: {error}"))
     })
 }
 
-/// Treats a corrupt file as absent, so that a new chain or base replaces it.
+/// True if `error` is about a file that no retry can read: a corrupt, archived or unsupported file.
+pub(super) fn is_unusable(error: &Error) -> bool {
+    error.reason() == Reason::Corruption
+        || Fault::Archived.caused(error)
+        || Fault::Unsupported.caused(error)
+}
+
+/// Treats an unusable file as absent, so that a new chain or base replaces it.
 pub(super) fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
-        Err(error) if error.reason() == Reason::Corruption => {
-            logging::warn!(%error, "continuous backup ignores a corrupt file");
+        Err(error) if is_unusable(&error) => {
+            logging::warn!(%error, "continuous backup ignores a file that it cannot use");
             Ok(None)
         }
         result => result.map(Some),

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::format::{INDEX, PointManifest, PointName, format_time, read_json, write_json};
+use super::format::{
+    INDEX, PointManifest, PointName, format_time, is_unusable, read_json, write_json,
+};
 use super::index::{COVERED_MS_MAX, PointIndex, RestoreTime};
 use crate::BackupTarget;
 use crate::error::{Error, Reason, Result};
@@ -55,7 +57,7 @@ impl WriterId {
     ) -> Result<Option<Self>> {
         match read_json::<WriterRecord>(target, &self.path(cluster)).await {
             // A history of its own makes a restore ask, instead of failing or guessing.
-            Err(error) if error.reason() == Reason::Corruption => Ok(Some(self)),
+            Err(error) if is_unusable(&error) => Ok(Some(self)),
             record => Ok(record?.map(|record| record.history)),
         }
     }

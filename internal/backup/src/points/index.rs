@@ -255,7 +255,9 @@ impl PointIndex {
         removed.files = paths.len() as u64;
 
         for paths in paths.chunks(REMOVALS_MAX).filter(|_| !dry_run) {
-            target.remove(paths).await?;
+            let locked = target.remove_unlocked(paths).await?;
+            removed.files -= locked.len() as u64;
+            removed.points -= locked.iter().filter_map(|it| PointName::of_path(it)).count() as u64;
             // Let the prune renew its claim, because removing local files never yields.
             tokio::task::yield_now().await;
         }

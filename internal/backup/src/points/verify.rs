@@ -9,15 +9,15 @@ use super::index::PointIndex;
 use super::overlay::MANIFEST_READS_MAX;
 use crate::error::{Error, Result};
 use crate::manifest::path_of;
-use crate::target::{BackupTarget, Depth};
-use crate::{CorruptFile, Progress, VerifyReport};
+use crate::target::{BackupTarget, Depth, Fault};
+use crate::{Progress, VerifyReport};
 
 /// Checks that every file that a restorable point needs exists with the right size, and with `deep`
 /// also its contents. Adds the results to `report`, and returns the number of restorable points.
 ///
 /// # Errors
 ///
-/// If the target cannot be listed.
+/// If the target is unavailable.
 pub async fn check_points(
     target: &BackupTarget,
     deep: bool,
@@ -30,14 +30,13 @@ pub async fn check_points(
     let segments = target.list(DATA).await?;
     progress.begin(segments.values().map(|file| file.bytes).sum());
 
-    let mut reported = BTreeSet::new();
-    let mut damage = Vec::new();
+    let mut failures = Vec::new();
     let mut note = |point: PointName, error: Error| {
-        let what = error.message().to_owned();
-        if reported.insert(what.clone()) {
-            let affected = format!("restore points from {}", format_time(point.time_ms));
-            damage.push(CorruptFile { what, backups: [affected].into() });
+        if Fault::Outage.caused(&error) {
+            return Err(error);
         }
+        failures.push((point, error));
+        Ok(())
     };
 
     for index in &indexes {
@@ -50,7 +49,13 @@ pub async fn check_points(
         let mut manifests = stream::iter(needed).map(read).buffered(MANIFEST_READS_MAX);
         while let Some((name, manifest)) = manifests.next().await {
             report.files += 1;
-            let Ok(manifest) = manifest.map_err(|error| note(name, error)) else { continue };
+            let manifest = match manifest {
+                Ok(manifest) => manifest,
+                Err(error) => {
+                    note(name, error)?;
+                    continue;
+                }
+            };
             let missing = |path: &str| corrupt(target, path, "the file is missing");
 
             // The anchor of a point that is not restorable has been pruned, or is itself missing.
@@ -59,13 +64,13 @@ pub async fn check_points(
             };
             let anchor = manifest.base.as_ref().map(|base| base.anchor);
             for lost in [manifest.predecessor, anchor].iter().flatten().filter(|it| is_lost(it)) {
-                note(name, missing(&lost.path(cluster)));
+                note(name, missing(&lost.path(cluster)))?;
             }
             if let Some(path) = manifest.base.map(|base| path_of(&base.name))
                 && index.restorable.binary_search(&name).is_ok()
                 && !backups.contains_key(&path)
             {
-                note(name, missing(&path));
+                note(name, missing(&path))?;
             }
 
             for (number, segment) in manifest.segments.iter().enumerate() {
@@ -75,7 +80,7 @@ pub async fn check_points(
                 if (deep || !has_size)
                     && let Err(error) = segment.read(target, &path).await
                 {
-                    note(name, error);
+                    note(name, error)?;
                 }
                 report.files += 1;
                 report.bytes += segment.bytes;
@@ -84,6 +89,32 @@ pub async fn check_points(
         }
     }
 
-    report.damage.extend(damage);
+    add_failures(target, failures, report).await?;
     Ok(indexes.iter().map(|index| index.restorable.len() as u64).sum())
+}
+
+/// Reports each failure once, unless a concurrent prune has removed its point or the point's anchor.
+async fn add_failures(
+    target: &BackupTarget,
+    failures: Vec<(PointName, Error)>,
+    report: &mut VerifyReport,
+) -> Result<()> {
+    if failures.is_empty() {
+        return Ok(());
+    }
+
+    let mut needed = BTreeSet::new();
+    for index in PointIndex::list(target, None).await? {
+        let retained = index.retained(None, u64::MAX);
+        needed.extend(index.points.iter().copied().filter(|point| retained.needs(*point)));
+    }
+
+    let mut reported = BTreeSet::new();
+    for (point, error) in failures {
+        if needed.contains(&point) && reported.insert(error.message().to_owned()) {
+            let affected = format!("restore points from {}", format_time(point.time_ms));
+            report.note(error, [affected].into())?;
+        }
+    }
+    Ok(())
 }

@@ -282,18 +282,18 @@ impl PointWriter {
 
     /// Returns the newest usable base, and the number of points after its anchor.
     async fn choose_base(&mut self) -> Result<Option<(Base, u64)>> {
-        let published = unless_corrupt(Base::published(&self.target, self.cluster).await)?;
+        let state = self.reads.agent.node()?.meta().state();
+        let recorded = state.as_ref().and_then(|state| state.last_base());
+        let published = Base::published(&self.target, self.cluster, recorded).await?;
         let Some(head) = &self.head else { return Ok(None) };
 
         let is_new =
             |base: &Base| ![&head.base, &self.rejected].iter().any(|it| it.as_ref() == Some(base));
 
         // A copy of this cluster can publish a backup whose anchor is a common predecessor.
-        let state = self.reads.agent.node()?.meta().state();
-        let recorded = state.as_ref().and_then(|state| state.last_base());
         let is_own = |base: &Base| recorded.is_none_or(|name| name == base.name);
 
-        if let Some(mut base) = published.flatten().filter(is_new).filter(is_own) {
+        if let Some(mut base) = published.filter(is_new).filter(is_own) {
             if let Some(depth) = self.depth_of(head, base.anchor).await?
                 && self.exists(&base).await?
             {
@@ -325,7 +325,7 @@ impl PointWriter {
         Ok((name == Some(anchor)).then_some(depth))
     }
 
-    /// True unless the backup or its anchor has been removed from the target.
+    /// True unless the backup or its anchor has been removed or archived.
     async fn exists(&self, base: &Base) -> Result<bool> {
         Ok(self.target.has_magic(&path_of(&base.name), b"{").await?
             && self.target.has_magic(&base.anchor.path(self.cluster), b"{").await?)

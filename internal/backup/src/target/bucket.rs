@@ -1,98 +1,31 @@
 //! A backup target in an object store: a bucket, or a folder within one.
 //!
-//! | URL | store | environment variables |
-//! |---|---|---|
-//! | `s3://BUCKET/PATH` | Amazon S3 and compatible stores | `AWS_*` |
-//! | `gs://BUCKET/PATH` | Google Cloud Storage | `GOOGLE_*` |
-//! | `az://CONTAINER/PATH` | Azure Blob Storage | `AZURE_*` |
-//!
-//! Credentials must come from these variables. Without them, `object_store` would query the cloud's
-//! instance metadata service, which outside a cloud means a long wait and an unhelpful error.
+//! `provider` configures the client, and `fault` classifies its errors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path as File;
 use std::sync::Arc;
-use std::time::Duration;
 
+use bytes::Bytes;
 use encryption::FileCursor;
 use futures::StreamExt as _;
 use futures::stream::{self, TryStreamExt as _};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::aws::Checksum;
 use object_store::path::Path;
-use object_store::{
-    BackoffConfig, ClientOptions, ObjectMeta, ObjectStore, ObjectStoreExt as _, RetryConfig,
-    WriteMultipart,
-};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart};
+use parking_lot::Mutex;
 
-use super::watchdog::WatchdogConnector;
-use super::{Depth, LIST_BYTES_MAX, StoredFile, create_scratch, read_scratch};
+use super::provider::ClientSettings;
+use super::{Depth, Fault, LIST_BYTES_MAX, Retries, StoredFile, create_scratch, read_scratch};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
-
-/// Maximum retries of a failed request. `watchdog` retries stalled requests.
-const RETRIES_MAX: usize = 5;
-
-/// The age of a request after which a failure is final. It is long so that a download over a narrow
-/// link can still be resumed.
-const RETRY_TIMEOUT: Duration = Duration::from_hours(1);
-
-/// Connect timeout.
-const CONNECT_MAX: Duration = Duration::from_secs(10);
 
 /// Part size of a multipart upload.
 const PIECE_BYTES: usize = 8 << 20;
 
 /// Maximum in-flight parts per upload.
 const PIECES_MAX: usize = 2;
-
-/// A kind of object store.
-struct Kind {
-    scheme: &'static str,
-    /// The prefix of the environment variables that configure this kind of store.
-    variables: &'static str,
-    /// Alternative sets of credential variables. Any one complete set is enough.
-    credentials: &'static [&'static [&'static str]],
-    /// Further variables that are always required.
-    needs: &'static [&'static str],
-}
-
-const KINDS: [Kind; 3] = [
-    Kind {
-        scheme: "s3",
-        variables: "AWS_",
-        credentials: &[
-            &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
-            &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
-            &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
-            &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
-        ],
-        needs: &[],
-    },
-    Kind {
-        scheme: "gs",
-        variables: "GOOGLE_",
-        credentials: &[
-            &["GOOGLE_APPLICATION_CREDENTIALS"],
-            &["GOOGLE_SERVICE_ACCOUNT"],
-            &["GOOGLE_SERVICE_ACCOUNT_KEY"],
-        ],
-        needs: &[],
-    },
-    Kind {
-        scheme: "az",
-        variables: "AZURE_",
-        credentials: &[
-            &["AZURE_STORAGE_ACCOUNT_KEY"],
-            &["AZURE_STORAGE_SAS_TOKEN"],
-            &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_CLIENT_SECRET"],
-            &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
-        ],
-        needs: &["AZURE_STORAGE_ACCOUNT_NAME"],
-    },
-];
 
 /// A client for one folder of an object store.
 #[derive(Debug, Clone)]
@@ -101,7 +34,16 @@ pub(super) struct Bucket {
     shown: String,
     /// The URL's path within the bucket: empty, or ending in `/`.
     folder: String,
-    store: Arc<dyn ObjectStore>,
+    /// Replaced once the bucket turns out to require checksums.
+    client: Arc<Mutex<Arc<dyn ObjectStore>>>,
+    /// `None` for an in-memory store.
+    settings: Option<Arc<ClientSettings>>,
+}
+
+/// The data of an upload, which may have to be sent more than once.
+enum Content<'a> {
+    Memory(Bytes),
+    File(&'a File),
 }
 
 impl Bucket {
@@ -110,14 +52,9 @@ impl Bucket {
         scheme: &str,
         rest: &str,
         variables: impl Iterator<Item = (String, String)>,
+        retries: Retries,
     ) -> Result<Self> {
         let refused = |message: String| Error::new(Reason::InvalidRequest, message);
-        let Some(kind) = KINDS.iter().find(|kind| kind.scheme == scheme) else {
-            return Err(refused(format!(
-                "backups go into a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; {scheme}:// is not supported"
-            )));
-        };
-
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let folder = folder.trim_matches('/');
         let is_part = |part: &str| !part.is_empty() && part != "." && part != "..";
@@ -127,22 +64,22 @@ impl Bucket {
             return Err(refused(message));
         }
 
-        let variables: BTreeMap<_, _> = variables
-            .filter(|(name, value)| name.starts_with(kind.variables) && !value.is_empty())
-            .collect();
         let shown = format!("{scheme}://{}/", rest.trim_end_matches('/'));
-        kind.check(&shown, &variables)?;
-
-        let store = kind.build(bucket, &variables).map_err(|error| {
+        let settings = ClientSettings::new(&shown, scheme, bucket, variables, retries)?;
+        let client = settings.build(None).map_err(|error| {
             let why = describe(&error);
-            refused(format!("cannot open {shown} with the {}* variables: {why}", kind.variables))
+            refused(format!("cannot open {shown} with the {}* variables: {why}", settings.prefix()))
         })?;
-        Ok(Self::new(shown, folder, store))
+        Ok(Self { settings: Some(Arc::new(settings)), ..Self::new(shown, folder, client) })
     }
 
-    pub(super) fn new(shown: String, folder: &str, store: Arc<dyn ObjectStore>) -> Self {
+    pub(super) fn new(shown: String, folder: &str, client: Arc<dyn ObjectStore>) -> Self {
         let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
-        Self { shown, folder, store }
+        Self { shown, folder, client: Arc::new(Mutex::new(client)), settings: None }
+    }
+
+    fn client(&self) -> Arc<dyn ObjectStore> {
+        Arc::clone(&self.client.lock())
     }
 
     pub(super) fn show(&self, path: &str) -> String {
@@ -156,12 +93,15 @@ impl Bucket {
     /// Returns the names of the target's top-level folders.
     pub(super) async fn top(&self) -> Result<Vec<String>> {
         let folder = self.path("");
-        let listed = match self.store.list_with_delimiter(Some(&folder)).await {
+        let listed = match self.client().list_with_delimiter(Some(&folder)).await {
             Ok(listed) => listed,
+            Err(error) if Fault::of_request(&error) == Some(Fault::Outage) => {
+                return Err(self.failed("list", "", &error));
+            }
             Err(error) => {
                 // Read a single object to get a more precise error, because `object_store` does not
                 // classify the errors of list requests.
-                let read = self.store.get(&self.path("backups")).await;
+                let read = self.client().get(&self.path("backups")).await;
                 return Err(self.failed("list", "", &read.err().unwrap_or(error)));
             }
         };
@@ -182,9 +122,11 @@ impl Bucket {
         };
         let folder = self.path(under);
         let found = match depth {
-            Depth::Recursive => self.store.list(Some(&folder)).map_ok(stored).try_collect().await,
+            Depth::Recursive => {
+                self.client().list(Some(&folder)).map_ok(stored).try_collect().await
+            }
             Depth::Shallow => {
-                let listed = self.store.list_with_delimiter(Some(&folder)).await;
+                let listed = self.client().list_with_delimiter(Some(&folder)).await;
                 listed.map(|listed| listed.objects.into_iter().map(stored).collect())
             }
         };
@@ -192,7 +134,7 @@ impl Bucket {
     }
 
     pub(super) async fn read(&self, path: &str) -> Result<Option<Vec<u8>>> {
-        let found = match self.store.get(&self.path(path)).await {
+        let found = match self.client().get(&self.path(path)).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             found => found.map_err(|error| self.failed("read", path, &error))?,
         };
@@ -208,30 +150,110 @@ impl Bucket {
         Ok(Some(content.into()))
     }
 
-    /// Reads at most the first `bytes` of a file. Returns nothing if the file is missing.
+    /// Reads at most the first `bytes` of a file. Returns nothing if the file is missing or
+    /// archived.
     pub(super) async fn read_head(&self, path: &str, bytes: u64) -> Result<Vec<u8>> {
         let location = self.path(path);
         let read = async {
             // Object stores reject a range request for an empty object.
-            match self.store.head(&location).await?.size.min(bytes) {
+            match self.client().head(&location).await?.size.min(bytes) {
                 0 => Ok(Vec::new()),
-                end => self.store.get_range(&location, 0..end).await.map(Vec::from),
+                end => self.client().get_range(&location, 0..end).await.map(Vec::from),
             }
         };
         match read.await {
             Err(object_store::Error::NotFound { .. }) => Ok(Vec::new()),
+            Err(error) if Fault::of_request(&error) == Some(Fault::Archived) => Ok(Vec::new()),
             head => head.map_err(|error| self.failed("read", path, &error)),
         }
     }
 
+    /// Reads the first byte of a file. A listing or a HEAD request also succeeds for an archived file.
+    pub(super) async fn check_readable(&self, path: &str) -> Result<()> {
+        match self.client().get_range(&self.path(path), 0..1).await {
+            Err(object_store::Error::NotFound { .. }) => Err(super::is_missing(&self.show(path))),
+            read => read.map(drop).map_err(|error| self.failed("read", path, &error)),
+        }
+    }
+
     pub(super) async fn write(&self, path: &str, content: Vec<u8>) -> Result<()> {
-        let written = self.store.put(&self.path(path), content.into()).await;
-        written.map(drop).map_err(|error| self.failed("write", path, &error))
+        self.upload(path, &Content::Memory(content.into())).await
     }
 
     /// Uploads a file. It becomes visible only when complete.
     pub(super) async fn store(&self, path: &str, file: &File) -> Result<()> {
+        self.upload(path, &Content::File(file)).await
+    }
+
+    async fn upload(&self, path: &str, content: &Content<'_>) -> Result<()> {
+        match self.send(&*self.client(), path, content).await {
+            Err(error) if Fault::BadRequest.caused(&error) => {
+                Box::pin(self.send_with_checksum(path, content, error)).await
+            }
+            Err(error) if Fault::Archived.caused(&error) => {
+                Box::pin(self.replace_archived(path, content)).await
+            }
+            result => result,
+        }
+    }
+
+    /// Repeats an upload that S3 has rejected, with the checksum header that Object Lock requires.
+    ///
+    /// The header is not sent at first, because some S3-compatible stores reject it. The request's
+    /// signature already covers the SHA-256 of the content.
+    async fn send_with_checksum(
+        &self,
+        path: &str,
+        content: &Content<'_>,
+        rejection: Error,
+    ) -> Result<()> {
+        let Some(settings) = self.settings.as_ref().filter(|it| it.is_s3()) else {
+            return Err(rejection);
+        };
+        let client = settings.build(Some(Checksum::SHA256));
+        let client = client.map_err(|error| self.failed("write", path, &error))?;
+
+        match self.send(&*client, path, content).await {
+            Ok(()) => *self.client.lock() = client,
+            Err(error) if Fault::BadRequest.caused(&error) => return Err(rejection),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Replaces a blob in Azure's archive tier, which must be deleted first. Earlier backups may
+    /// need the blob, so a spare copy holds its content until the replacement is stored.
+    async fn replace_archived(&self, path: &str, content: &Content<'_>) -> Result<()> {
+        let client = self.client();
+        let spare = format!("{path}.spare");
+        self.send(&*client, &spare, content).await?;
+
+        self.remove(&[path.to_owned()]).await?;
+        self.send(&*client, path, content).await.map_err(|error| {
+            let message = format!(
+                "{}; the archived file was deleted, so copy {} to its name if the next backup fails too",
+                error.message(),
+                self.show(&spare)
+            );
+            Error::new(error.reason(), message)
+        })?;
+        self.remove_unlocked(&[spare]).await.map(drop)
+    }
+
+    async fn send(
+        &self,
+        client: &dyn ObjectStore,
+        path: &str,
+        content: &Content<'_>,
+    ) -> Result<()> {
         let refused = |error: object_store::Error| self.failed("write", path, &error);
+        let file = match content {
+            Content::File(file) => *file,
+            Content::Memory(bytes) => {
+                let sent = client.put(&self.path(path), bytes.clone().into()).await;
+                return sent.map(drop).map_err(refused);
+            }
+        };
         let unread = |error: io::Error| {
             let message = format!("cannot read {}: {error}", file.display());
             Error::new(Reason::FailedPrecondition, message)
@@ -240,11 +262,11 @@ impl Bucket {
         let mut opened = blocking(|| read_scratch(file)).map_err(unread)?;
         let mut piece = read_piece(&mut opened).map_err(unread)?;
         if piece.len() < PIECE_BYTES {
-            let sent = self.store.put(&self.path(path), piece.into()).await;
+            let sent = client.put(&self.path(path), piece.into()).await;
             return sent.map(drop).map_err(refused);
         }
 
-        let upload = self.store.put_multipart(&self.path(path)).await.map_err(refused)?;
+        let upload = client.put_multipart(&self.path(path)).await.map_err(refused)?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PIECE_BYTES);
         let sent = async {
             while !piece.is_empty() {
@@ -266,7 +288,7 @@ impl Bucket {
 
     /// Downloads the file at `path` to `to`.
     pub(super) async fn fetch(&self, path: &str, to: &File) -> Result<()> {
-        let found = match self.store.get(&self.path(path)).await {
+        let found = match self.client().get(&self.path(path)).await {
             Err(object_store::Error::NotFound { .. }) => {
                 return Err(super::is_missing(&self.show(path)));
             }
@@ -287,22 +309,48 @@ impl Bucket {
 
     /// Removes files, ignoring those that do not exist.
     pub(super) async fn remove(&self, paths: &[String]) -> Result<()> {
-        let paths: Vec<_> = paths.iter().map(|path| Ok(self.path(path))).collect();
-        let mut removed = self.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(removed) = removed.next().await {
-            match removed {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.failed("remove a file in", "", &error)),
+        match self.remove_unlocked(paths).await?.first() {
+            Some(path) => Err(self.locked("remove", path)),
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`Self::remove`], but returns the files that a retention policy protects.
+    pub(super) async fn remove_unlocked(&self, paths: &[String]) -> Result<BTreeSet<String>> {
+        let locations: Vec<_> = paths.iter().map(|path| Ok(self.path(path))).collect();
+        let mut results = self.client().delete_stream(stream::iter(locations).boxed());
+
+        // The results are in the order of the paths, until a whole batch fails.
+        let mut locked = BTreeSet::new();
+        for path in paths {
+            match results.next().await {
+                Some(Ok(_) | Err(object_store::Error::NotFound { .. })) | None => {}
+                Some(Err(error)) if Fault::of_request(&error) == Some(Fault::Locked) => {
+                    locked.insert(path.clone());
+                }
+                Some(Err(error)) => return Err(self.failed("remove", path, &error)),
             }
         }
-        Ok(())
+        Ok(locked)
+    }
+
+    fn locked(&self, operation: &str, path: &str) -> Error {
+        Fault::Locked.error(format!(
+            "cannot {operation} {}: the bucket's retention policy or a hold protects the existing file; wait until that ends, or use another backup name or target",
+            self.show(path)
+        ))
     }
 
     /// Converts an object store error into a message with the likely cause and remedy.
     fn failed(&self, operation: &str, path: &str, error: &object_store::Error) -> Error {
         use object_store::Error as Failure;
         let shown = self.show(path);
+        let fault = Fault::of_request(error);
         let message = match error {
+            _ if fault == Some(Fault::Locked) => return self.locked(operation, path),
+            _ if fault == Some(Fault::Archived) => format!(
+                "cannot {operation} {shown}: the file is in an archive storage class; restore or rehydrate it with the provider's tools"
+            ),
             Failure::NotFound { .. } => {
                 format!("cannot {operation} {shown}: there is no such bucket")
             }
@@ -314,7 +362,11 @@ impl Bucket {
             }
             other => format!("cannot {operation} {shown}: {}", describe(other)),
         };
-        Error::new(Reason::FailedPrecondition, message)
+
+        match fault {
+            Some(fault) => fault.error(message),
+            None => Error::new(Reason::FailedPrecondition, message),
+        }
     }
 }
 
@@ -339,59 +391,6 @@ fn read_piece(file: &mut FileCursor) -> io::Result<Vec<u8>> {
     Ok(piece)
 }
 
-impl Kind {
-    /// Checks that `variables` contain the credentials that `object_store` needs.
-    fn check(&self, shown: &str, variables: &BTreeMap<String, String>) -> Result<()> {
-        let are_there = |names: &[&str]| names.iter().all(|name| variables.contains_key(*name));
-        if are_there(self.needs) && self.credentials.iter().any(|names| are_there(names)) {
-            return Ok(());
-        }
-        let set = |names: &&[&str]| [self.needs, *names].concat().join(" and ");
-        let sets: Vec<_> = self.credentials.iter().map(set).collect();
-        let message = format!("{shown} needs credentials; set {}", sets.join(", or "));
-        Err(Error::new(Reason::FailedPrecondition, message))
-    }
-
-    fn build(
-        &self,
-        bucket: &str,
-        variables: &BTreeMap<String, String>,
-    ) -> object_store::Result<Arc<dyn ObjectStore>> {
-        // Allow plain HTTP only if the user configured an `http://` endpoint.
-        let plain = variables.values().any(|value| value.starts_with("http://"));
-        let options = ClientOptions::new()
-            .with_allow_http(plain)
-            .with_connect_timeout(CONNECT_MAX)
-            .with_timeout_disabled();
-        let retry = RetryConfig {
-            max_retries: RETRIES_MAX,
-            retry_timeout: RETRY_TIMEOUT,
-            backoff: BackoffConfig::default(),
-        };
-
-        // Ignore variables that `object_store` does not know, because they are meant for other
-        // programs.
-        macro_rules! store {
-            ($builder:ty, $named:ident) => {{
-                let builder = <$builder>::new().with_client_options(options).with_retry(retry);
-                let builder = builder.with_http_connector(WatchdogConnector);
-                let builder = variables.iter().fold(builder, |builder, (name, value)| {
-                    match name.to_ascii_lowercase().parse() {
-                        Ok(key) => builder.with_config(key, value),
-                        Err(_) => builder,
-                    }
-                });
-                Ok(Arc::new(builder.$named(bucket).build()?))
-            }};
-        }
-        match self.scheme {
-            "s3" => store!(AmazonS3Builder, with_bucket_name),
-            "gs" => store!(GoogleCloudStorageBuilder, with_bucket_name),
-            _ => store!(MicrosoftAzureBuilder, with_container_name),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -400,7 +399,7 @@ mod tests {
     fn open(address: &str, variables: &[(&str, &str)]) -> Result<Bucket> {
         let (scheme, rest) = address.split_once("://").expect("an address");
         let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        Bucket::open(scheme, rest, variables.iter().map(own))
+        Bucket::open(scheme, rest, variables.iter().map(own), Retries::Full)
     }
 
     const AWS: [(&str, &str); 3] = [
@@ -428,6 +427,9 @@ mod tests {
             ("s3://b", vec![], "AWS_SECRET_ACCESS_KEY"),
             ("s3://b", vec![AWS[0], ("AWS_SECRET_ACCESS_KEY", "")], "AWS_SECRET_ACCESS_KEY"),
             ("gs://b", AWS.to_vec(), "GOOGLE_APPLICATION_CREDENTIALS"),
+            ("s3://b", vec![("AWS_METADATA_ENDPOINT", "")], "AWS_METADATA_ENDPOINT"),
+            ("gs://b", vec![("GCE_METADATA_HOST", "")], "GCE_METADATA_HOST"),
+            ("az://b", vec![("AZURE_STORAGE_ACCOUNT_NAME", "a")], "AZURE_MSI_ENDPOINT"),
             ("az://b", vec![("AZURE_STORAGE_ACCOUNT_KEY", "a2V5")], "AZURE_STORAGE_ACCOUNT_NAME"),
         ] {
             let error = open(address, &variables).expect_err(address);

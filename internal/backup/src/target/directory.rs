@@ -111,6 +111,12 @@ impl Directory {
         }
     }
 
+    pub(super) fn check_readable(&self, path: &str) -> Result<()> {
+        let file = self.0.join(path);
+        let read = fs::File::open(&file).and_then(|mut opened| opened.read_exact(&mut [0]));
+        read.map_err(|error| failed("read", &file, &error))
+    }
+
     pub(super) fn write(&self, path: &str, content: &[u8]) -> Result<()> {
         let workshop = self.staging_dir()?;
         let file = workshop.path().join("list");

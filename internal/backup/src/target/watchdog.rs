@@ -34,6 +34,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum retries of a stalled request. Each retry replaces the previous retry.
 const RETRIES_MAX: u32 = 5;
 
+/// Maximum attempts of a request whose connection times out. `object_store` counts only retries, so
+/// it would wait for several minutes.
+const TIMEOUTS_MAX: u32 = 6;
+
 /// The lowest expected throughput of a connection, in bytes per second. It is half of each
 /// connection's share when a backup's parts and their retries compete for 1 Mbit/s.
 const THROUGHPUT_MIN: u64 = 4 << 10;
@@ -66,7 +70,19 @@ impl HttpService for Watchdog {
         &'this self,
         request: HttpRequest,
     ) -> BoxFuture<'future, Result<HttpResponse, HttpError>> {
-        Box::pin(self.respond(request))
+        Box::pin(async move {
+            let mut attempts = 1;
+            loop {
+                match self.respond(request.clone()).await {
+                    Err(error)
+                        if error.kind() == HttpErrorKind::Timeout && attempts < TIMEOUTS_MAX =>
+                    {
+                        attempts += 1;
+                    }
+                    result => return result.map_err(reclassify),
+                }
+            }
+        })
     }
 }
 
@@ -157,6 +173,20 @@ impl Watchdog {
             }
         }
     }
+}
+
+/// Gives `error` the kind for which `object_store` retries it (`Request`), or does not (`Unknown`).
+fn reclassify(error: HttpError) -> HttpError {
+    let kind = match error.kind() {
+        HttpErrorKind::Connect if crate::net::root(&error).contains("invalid peer certificate") => {
+            HttpErrorKind::Unknown
+        }
+        HttpErrorKind::Timeout => HttpErrorKind::Unknown,
+        // The connection broke, possibly within the response.
+        HttpErrorKind::Interrupted | HttpErrorKind::Decode => HttpErrorKind::Request,
+        _ => return error,
+    };
+    HttpError::new(kind, error)
 }
 
 /// Returns once there has been no `progress` for the time `limit`.

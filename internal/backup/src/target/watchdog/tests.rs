@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{self, Instant, sleep};
 
 use super::*;
+use crate::target::Retries;
 use crate::target::bucket::Bucket;
 
 const RETRY_DEADLINE: Duration = Duration::from_secs(30);
@@ -19,6 +20,7 @@ const PART_BYTES: usize = 8 << 20;
 enum Behavior {
     Respond,
     Fail,
+    Error(HttpErrorKind, &'static str),
     Stall,
     StallInBody,
     /// Takes five seconds for each chunk.
@@ -49,6 +51,9 @@ impl ScriptedStore {
             Some(Behavior::Respond) => {}
             Some(Behavior::Fail) => {
                 return Err(HttpError::new(HttpErrorKind::Connect, io::Error::other("no route")));
+            }
+            Some(Behavior::Error(kind, cause)) => {
+                return Err(HttpError::new(*kind, io::Error::other(*cause)));
             }
             Some(Behavior::Stall) | None => pending().await,
             Some(Behavior::StallInBody) => return Ok(HttpResponse::new(stalled_body())),
@@ -114,6 +119,23 @@ async fn stalled_download_fails_so_that_it_is_resumed() {
     assert_eq!(result.expect_err("stalled").kind(), HttpErrorKind::Timeout);
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_transient_errors_are_left_to_the_retries_of_the_client() {
+    use HttpErrorKind::{Connect, Interrupted, Request, Timeout, Unknown};
+    for (kind, cause, expected) in [
+        (Connect, "connection refused", Connect),
+        (Interrupted, "connection reset", Request),
+        (Connect, "invalid peer certificate: UnknownIssuer", Unknown),
+        (Timeout, "connect timed out", Unknown),
+    ] {
+        let script = [Behavior::Error(kind, cause); TIMEOUTS_MAX as usize];
+        assert_eq!(upload(&script, 1).await.expect_err(cause).kind(), expected, "{cause}");
+    }
+
+    let script = [Behavior::Error(Timeout, "connect timed out"), Behavior::Respond];
+    assert_eq!(upload(&script, 1).await.expect("stored"), 2);
+}
+
 async fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
@@ -159,7 +181,7 @@ async fn bucket_retries_an_unanswered_upload() {
         ("AWS_ENDPOINT_URL", url.as_str()),
     ];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let bucket = Bucket::open("s3", "b", variables.into_iter()).expect("opens");
+    let bucket = Bucket::open("s3", "b", variables.into_iter(), Retries::Full).expect("opens");
 
     let serve = async {
         let unanswered = receive(&listener, b"segment").await;

@@ -1,12 +1,13 @@
 //! Selects the backup or restore point to restore, and warns if the target has newer data.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
 use crate::access::Document;
 use crate::backup::points::{DataVersion, PointIndex, PointName, RestoreTime, format_time};
-use crate::backup::{self, BackupManifest, BackupTarget, Progress, VerifiedBackup};
+use crate::backup::{self, BackupListing, BackupManifest, BackupTarget, Progress, VerifiedBackup};
 use crate::cli::backup::points::duration;
 use crate::cli::error::{Error, Result};
 use crate::cli::output::print_message;
@@ -41,8 +42,11 @@ impl RestoreSource {
     /// Selects the backup or point with the newest data, among the clusters whose ids start with
     /// `cluster`.
     pub(super) async fn newest(target: &BackupTarget, cluster: Option<&str>) -> Result<Self> {
-        let Some((name, manifest)) = newest_backup(target, cluster.unwrap_or_default()).await?
+        let listings = backup::list(target).await?;
+        let Some((listing, manifest)) =
+            newest_backup(target, &listings, cluster.unwrap_or_default())?
         else {
+            reject_unreadable(listings.iter())?;
             let of_cluster = cluster.map(|id| format!(" of cluster {id:?}")).unwrap_or_default();
             return Err(Error::Failed(format!(
                 "FAILED_PRECONDITION: {} has no backups{of_cluster}",
@@ -52,11 +56,23 @@ impl RestoreSource {
 
         let index = PointIndex::of_cluster(target, manifest.cluster).await?;
         let history = index.select_history(target, RestoreTime::Latest, None).await?;
-        match history.latest(target, SystemClock.now().as_millis()).await? {
-            Some(point) if point.follows(&manifest) => {
-                Self::point(target, index, point.name()).await
-            }
-            _ => Ok(Self::backup(name)),
+        let latest = history.latest(target, SystemClock.now().as_millis()).await?;
+        let point = latest.filter(|point| point.follows(manifest)).map(|point| point.name());
+
+        // An unreadable backup does not matter if it ended before the newest readable one began, or
+        // if the point is based on it. Both times are compared, because either clock may be wrong.
+        let began = UNIX_EPOCH + Duration::from_millis(manifest.made_ms);
+        let base = match point {
+            Some(point) => index.recorded_base(target, point).await?,
+            None => None,
+        };
+        reject_unreadable(listings.iter().filter(|other| {
+            other.written > began.min(listing.written) && Some(&other.name) != base.as_ref()
+        }))?;
+
+        match point {
+            Some(point) => Self::point(target, index, point).await,
+            None => Ok(Self::backup(listing.name.clone())),
         }
     }
 
@@ -214,21 +230,13 @@ impl RestoreSource {
 }
 
 /// Returns the backup with the newest data, among the clusters whose ids start with `cluster`.
-async fn newest_backup(
+fn newest_backup<'a>(
     target: &BackupTarget,
+    listings: &'a [BackupListing],
     cluster: &str,
-) -> Result<Option<(String, BackupManifest)>> {
-    let mut backups = Vec::new();
-    for listing in backup::list(target).await? {
-        match listing.contents {
-            Ok(manifest) => backups.push((listing.name, manifest)),
-            Err(error) => print_message(&format!(
-                "warning: ignoring the backup {}, which may have newer data: {}",
-                listing.name,
-                error.message()
-            )),
-        }
-    }
+) -> Result<Option<(&'a BackupListing, &'a BackupManifest)>> {
+    let readable = listings.iter().filter_map(|it| Some((it, it.contents.as_ref().ok()?)));
+    let mut backups: Vec<_> = readable.collect();
     backups.retain(|(_, manifest)| manifest.cluster.to_string().starts_with(cluster));
 
     let clusters: BTreeSet<_> = backups.iter().map(|(_, manifest)| manifest.cluster).collect();
@@ -240,6 +248,17 @@ async fn newest_backup(
         )));
     }
     Ok(backups.into_iter().max_by_key(|(_, it)| (DataVersion::of_backup(it), it.made_ms)))
+}
+
+/// Fails if the manifest of one of `candidates` is unreadable, so that only the operator can choose
+/// data that may be older.
+fn reject_unreadable<'a>(mut candidates: impl Iterator<Item = &'a BackupListing>) -> Result<()> {
+    match candidates.find_map(|it| Some((&it.name, it.contents.as_ref().err()?))) {
+        Some((name, error)) => Err(Error::Failed(format!(
+            "{error}; the backup {name} may have the newest data, so to restore other data, choose it with --name or --at (see `kvstore backup list`)"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Describes how much newer some data is. After a clock was set back, the times cannot show that.
