@@ -75,16 +75,19 @@ pub(super) enum Command {
     },
     /// Check backups and restore points for missing or corrupt files
     ///
-    /// Exits with code 1 if a file is missing or corrupt.
+    /// Reads every file, and exits with code 1 if one is missing, corrupt or unreadable.
     Verify {
         /// Directory or URL that was given to `backup create`, or a single-node copy
         place: String,
         /// Verify only this backup, and no restore points
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
-        /// Read and verify all file contents; always done for single-node copies
+        /// Read and verify all file contents, which is the default
         #[arg(long)]
         deep: bool,
+        /// Check only that the files exist with the right sizes, which does not detect corruption
+        #[arg(long, conflicts_with = "deep")]
+        quick: bool,
         #[command(flatten)]
         key: KeyArgs,
         #[command(flatten)]
@@ -179,7 +182,9 @@ const CREATE_HELP: &str =
     "Backups are incremental: only new files are transferred, but each backup can be restored on its own.
 
 Bucket credentials are read from the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
-GOOGLE_APPLICATION_CREDENTIALS, or AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY.";
+GOOGLE_APPLICATION_CREDENTIALS, or AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY.
+To use the identity of a pod or machine, name its metadata server in AWS_METADATA_ENDPOINT,
+GCE_METADATA_HOST or AZURE_MSI_ENDPOINT.";
 
 impl Command {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
@@ -211,13 +216,18 @@ impl Command {
             Self::List { place, key, form, .. } => {
                 super::block_on(async { list(&key.open(&place).await?, &form, output).await })
             }
-            Self::Verify { place, key, form, .. } if backup::is_copy(Path::new(&place)) => {
+            Self::Verify { place, name, quick, key, form, .. } if backup::is_copy(Path::new(&place)) => {
+                if quick || name.is_some() {
+                    return Err(Error::Usage(format!(
+                        "{place} is a single-node copy, which is always verified in full; omit --quick and --name"
+                    )));
+                }
                 let manifest = key.verify_copy(Path::new(&place))?;
                 let said = format!("the backup in {place} is intact: {}", summary(&manifest));
                 form.done(output, &said, &object(&manifest))
             }
-            Self::Verify { place, name, deep, key, form } => super::block_on(async {
-                verify(&key.open(&place).await?, name, deep, &form, output).await
+            Self::Verify { place, name, quick, key, form, .. } => super::block_on(async {
+                verify(&key.open(&place).await?, name, !quick, &form, output).await
             }),
             Self::Restore(restore) => restore.run(output),
             Self::Prune(prune) => super::block_on(prune.run(output)),
@@ -261,7 +271,7 @@ async fn create(
     let (all, new) = (size(contents.bytes()), size(added.new_bytes));
     let mut said = format!("{}: about {keys}, {all}, of which {new} are new", added.name);
     if added.new_bytes < contents.bytes() {
-        said.push_str("; reused files were sampled, and `backup verify --deep` checks all");
+        said.push_str("; reused files were sampled, and `backup verify` checks all");
     }
 
     let mut object = listed(&added.name, contents);
@@ -294,7 +304,7 @@ async fn list(place: &BackupTarget, form: &OutputArgs, output: &mut Output) -> R
     let found = backup::list(place).await?;
     let mut rows =
         vec![["NAME", "AGE", "KEYS", "SIZE", "CLUSTER", "ONE MOMENT"].map(str::to_owned).to_vec()];
-    for BackupListing { name, contents } in &found {
+    for BackupListing { name, contents, .. } in &found {
         match contents {
             Ok(contents) if form.is_json() => output.json(&listed(name, contents))?,
             Ok(contents) => {
@@ -374,7 +384,7 @@ async fn verify(
     };
     drop(bar);
 
-    let VerifyReport { backups, files, bytes, damage } = &checked;
+    let VerifyReport { backups, files, bytes, damage, unreadable } = &checked;
     if form.is_json() {
         let mut object = json!(checked);
         object["points"] = points.into();
@@ -391,21 +401,20 @@ async fn verify(
             count(*files, "file", "files"),
             size(*bytes)
         );
-        let how = if deep {
-            "contents verified"
-        } else {
-            "all files are present; use --deep to verify their contents"
+        let verdict = match (damage.is_empty(), unreadable.is_empty(), deep) {
+            (false, ..) => "damaged",
+            (true, false, _) => "not verified, because some files cannot be read",
+            (true, true, true) => "contents verified",
+            (true, true, false) => "all files are present; omit --quick to verify their contents",
         };
-        let verdict = if damage.is_empty() { how } else { "damaged" };
         output.line(&format!("{checked}: {verdict}"))?;
         output.finish()?;
-        for damage in damage {
-            let backups: Vec<_> = damage.backups.iter().map(String::as_str).collect();
-            print_message(&format!(
-                "CORRUPTION: {}; affected backups: {}",
-                damage.what,
-                backups.join(", ")
-            ));
+        for (label, files) in [("FAILED_PRECONDITION", unreadable), ("CORRUPTION", damage)] {
+            for file in files {
+                let backups: Vec<_> = file.backups.iter().map(String::as_str).collect();
+                let backups = backups.join(", ");
+                print_message(&format!("{label}: {}; affected backups: {backups}", file.what));
+            }
         }
         if !damage.is_empty() {
             print_message(
@@ -418,7 +427,7 @@ async fn verify(
             }
         }
     }
-    if damage.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
+    if damage.is_empty() && unreadable.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
 }
 
 impl Prune {
