@@ -1,5 +1,6 @@
 //! Backups and restores.
 
+mod buckets;
 mod commands;
 pub(crate) mod indexes;
 mod jobs;

@@ -1,12 +1,12 @@
-//! Backups into a target that has corrupt files or rejects uploads.
+//! Backups with corrupt files, and a target that rejects uploads.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
 use super::commands::files;
-use crate::support::cli::{Ended, kvstore};
+use crate::support::cli::{Ended, kvstore, program, run};
 use crate::support::node::TestNode;
 
 /// A node with one key, and its target with the backup `first`.
@@ -35,14 +35,75 @@ impl Fixture {
 
     /// Flips a bit in every SSTable of the target, and returns their paths.
     fn corrupt_tables(&self) -> Vec<PathBuf> {
-        let tables = files(&self.target.path().join("tables"));
-        for table in &tables {
-            let mut content = fs::read(table).expect("read");
-            content[0] ^= 1;
-            fs::write(table, content).expect("written");
-        }
-        tables
+        corrupt_tables(&self.target.path().join("tables"))
     }
+}
+
+/// Flips a bit in every SSTable below `directory` in place, and returns their paths.
+fn corrupt_tables(directory: &Path) -> Vec<PathBuf> {
+    let mut tables = files(directory);
+    tables.retain(|file| file.extension().is_some_and(|it| it == "sst"));
+    assert!(!tables.is_empty(), "{} has tables", directory.display());
+
+    for table in &tables {
+        let mut content = fs::read(table).expect("read");
+        content[0] ^= 1;
+        fs::write(table, content).expect("written");
+    }
+    tables
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verify_reads_the_contents_by_default() {
+    let fixture = Fixture::start().await;
+    fixture.corrupt_tables();
+
+    for command in ["backup verify TARGET", "backup verify TARGET --deep"] {
+        let verified = fixture.run(command);
+        assert!(verified.code == 1 && verified.err.contains("CORRUPTION"), "{}", verified.err);
+    }
+    assert!(fixture.run("backup verify TARGET --quick").done().contains("files are present"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn manifest_of_a_later_release_is_not_corrupt() {
+    let fixture = Fixture::start().await;
+    let json = r#"{"version":1000}"#;
+    let manifest = format!("{json}\n{:08x}\n", crc32c::crc32c(json.as_bytes()));
+    fs::write(fixture.target.path().join("backups/later.json"), manifest).expect("written");
+
+    let verified = fixture.run("backup verify TARGET");
+    assert!(verified.code == 1 && verified.err.contains("unsupported format"), "{}", verified.err);
+    assert!(!verified.err.to_lowercase().contains("corrupt"), "{}", verified.err);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_manifest_makes_the_operator_choose_older_data() {
+    let fixture = Fixture::start().await;
+    fixture.run("backup create TARGET --name second").done();
+    fs::write(fixture.target.path().join("backups/second.json"), "corrupt").expect("written");
+
+    let error = fixture.run("backup restore TARGET --newest --prefix a --to b").failed(1);
+    assert!(error.contains("CORRUPTION") && error.contains("--name"), "{error}");
+    fixture.run("backup restore TARGET --name first --prefix a --to b").done();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_copy_shares_no_table_with_its_source_or_a_restored_node() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let setting = format!("kvstore.backup.dir={}", root.path().display());
+    let mut node = TestNode::with(&["kvstore.storage.engine=lsm", &setting]).await;
+    kvstore(&node, &["put", "a", "1"], b"").done();
+    kvstore(&node, &["backup", "create", "--name", "copy"], b"").done();
+    node.stop().await;
+    let offline = |line: &str| run(program().current_dir(root.path()).args(line.split(' ')), b"");
+
+    corrupt_tables(&node.data());
+    offline("backup verify copy").done();
+
+    offline("backup restore copy --set kvstore.storage.data-dir=restored").done();
+    corrupt_tables(&root.path().join("restored"));
+    offline("backup verify copy").done();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

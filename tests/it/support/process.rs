@@ -36,9 +36,14 @@ impl Program {
 
     /// Starts a node and waits until it is ready. If it exits instead, returns its log.
     pub(crate) fn try_start(directory: &Path, settings: &[&str]) -> Result<Self, String> {
+        Self::spawn(&mut serve(directory, settings))
+    }
+
+    /// Like [`Self::try_start`], for a command from [`serve`].
+    pub(crate) fn spawn(command: &mut Command) -> Result<Self, String> {
         let log = NamedTempFile::new().expect("a file for the log");
         let output = || log.as_file().try_clone().expect("a file descriptor");
-        let child = ChildGuard::spawn(serve(directory, settings).stdout(output()).stderr(output()));
+        let child = ChildGuard::spawn(command.stdout(output()).stderr(output()));
 
         let mut node = Self { child, log, grpc: String::new(), http: String::new() };
         (node.grpc, node.http) = node.poll("start", |node| match node.child.exit_status() {
