@@ -134,6 +134,8 @@ pub enum Capability {
     Pipelining,
     /// Puts with `if_exists`, a field that older nodes would ignore.
     ExistenceConditions,
+    /// A put with `keep_ttl` fails if its key is missing.
+    StrictKeepTtl,
     /// An order of the zones in which groups have their leaders.
     LeaderZones,
     /// A full tenant may shrink a value, although the key history grows by a version.
@@ -200,7 +202,7 @@ impl Capability {
             | Self::Pipelining
             | Self::ExistenceConditions
             | Self::LeaderZones => 7,
-            Self::ShrinkingWrites => 8,
+            Self::StrictKeepTtl | Self::ShrinkingWrites => 8,
         }
     }
 
@@ -262,6 +264,7 @@ impl Capability {
             Self::QuotaBalances => "transactions that free a full tenant",
             Self::Pipelining => "pipelined calls",
             Self::ExistenceConditions => "puts with if_exists",
+            Self::StrictKeepTtl => "puts with keep_ttl that never create a key",
             Self::LeaderZones => "leader zones",
             Self::ShrinkingWrites => "writes that shrink a value of a full tenant",
         }
