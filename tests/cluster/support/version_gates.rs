@@ -37,6 +37,7 @@ async fn send_writes(client: &mut KvServiceClient<Channel>, lease: u64, results:
     let document = || r#"{"n":1}"#.to_owned();
     let content = Some(put_request::Content::Value(document()));
     send! { client, results;
+        put PutRequest { key: KEY.into(), content: content.clone(), lease: Some(lease) }
         put PutRequest { key: KEY.into(), content: content.clone(), keep_ttl: true }
         touch TouchRequest { key: KEY.into() }
         patch PatchRequest { key: KEY.into(), patch: Some(patch_request::Patch::Merge(document())) }

@@ -38,7 +38,7 @@ fn version(node: &TestNode, key: &str) -> String {
 async fn no_request_revives_a_session() {
     let node = TestNode::start().await;
     let login = "put s {} --ttl 30m --request-id login";
-    let requests = ["touch s --ttl 30m", r#"patch s {"a":1}"#, "put s {} --keep-ttl --if-exists"];
+    let requests = ["touch s --ttl 30m", r#"patch s {"a":1}"#, "put s {} --keep-ttl"];
 
     output(&node, login);
     assert_eq!(race(&node, |at| requests[at % 3].to_owned()).len(), CALLERS);

@@ -119,8 +119,22 @@ impl Api {
         if txn.needs_version_3() {
             self.0.cluster.check_capability(Capability::Documents)?;
             charge_parsed(txn, call)?;
+            if self.0.cluster.check_capability(Capability::StrictKeepTtl).is_err() {
+                downgrade_replacements(txn);
+            }
         }
         Ok(self.router(granted))
+    }
+}
+
+/// Turns each put with `keep_ttl` into the update that nodes below cluster version 8 can decode.
+fn downgrade_replacements(txn: &mut Txn) {
+    for operation in txn.operations.iter_mut().chain(&mut txn.otherwise) {
+        if let Operation::Update { update, .. } = operation
+            && let Update::ReplaceExisting { value } = &**update
+        {
+            **update = Update::Replace { value: value.clone() };
+        }
     }
 }
 
@@ -232,7 +246,7 @@ pub(super) fn checked_operation(
             let key = key(put.key)?;
             match (validate::ttl(put.ttl)?, put.keep_ttl, put.lease) {
                 (ttl, false, None) => Operation::Put { key, value, ttl },
-                (None, true, None) => update(key, Update::Replace { value }),
+                (None, true, None) => update(key, Update::ReplaceExisting { value }),
                 (None, false, Some(id)) => {
                     let lease = lease_ref(validate::lease_id(id)?, caller);
                     update(key, Update::PutLeased { value, lease })

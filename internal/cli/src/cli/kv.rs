@@ -42,8 +42,7 @@ pub(super) struct Put {
     /// Expire the key after this time, in seconds or as 90s, 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
-    /// Keep the key's current TTL or lease; a missing key is created without one, unless you add
-    /// --if-exists
+    /// Keep the key's current TTL or lease; fails if the key does not exist
     #[arg(long, conflicts_with_all = ["ttl", "lease"])]
     keep_ttl: bool,
     /// Attach the key to this lease, so that it is deleted when the lease ends

@@ -334,6 +334,7 @@ pub(super) mod tests {
         prop_oneof![
             any::<Option<TtlSeconds>>().prop_map(|ttl| Update::Touch { ttl }),
             values().prop_map(|value| Update::Replace { value }),
+            values().prop_map(|value| Update::ReplaceExisting { value }),
             (prop::sample::select(patches), any::<bool>(), any::<usize>())
                 .prop_map(|(patch, create, bytes_max)| Update::Patch { patch, create, bytes_max }),
             (any::<(i64, Option<TtlSeconds>, usize)>(), prop::option::of(pointers())).prop_map(

@@ -9,6 +9,7 @@
 //! | `3` leased put | value, lease reference (see `lease.rs`) |
 //! | `4` merge patch, `5` JSON Patch | text (slice), create (1), size limit (varint) |
 //! | `6` add | number (8), ttl, has a pointer (1), the pointer if any (slice), size limit (varint) |
+//! | `7` replace an existing key (cluster version 8) | value |
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ const PUT_LEASED: u8 = 3;
 const MERGE_PATCH: u8 = 4;
 const JSON_PATCH: u8 = 5;
 const ADD: u8 = 6;
+const REPLACE_EXISTING: u8 = 7;
 
 /// A write that depends on the stored document or on a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,8 +38,13 @@ pub enum Update {
         /// The new time to live. `None` means no expiry.
         ttl: Option<TtlSeconds>,
     },
-    /// Stores a value, and keeps the key's expiry or lease.
+    /// Stores a value, and keeps the key's expiry or lease. A missing key is created without either.
     Replace {
+        /// The value.
+        value: Value,
+    },
+    /// Like [`Self::Replace`], but fails if the key is missing. Needs cluster version 8.
+    ReplaceExisting {
         /// The value.
         value: Value,
     },
@@ -75,7 +82,9 @@ impl Update {
     pub(super) fn size_bytes(&self) -> usize {
         match self {
             Self::Touch { .. } => 0,
-            Self::Replace { value } | Self::PutLeased { value, .. } => value.bytes().len(),
+            Self::Replace { value }
+            | Self::ReplaceExisting { value }
+            | Self::PutLeased { value, .. } => value.bytes().len(),
             Self::Patch { patch, .. } => patch.as_str().len(),
             Self::Add { pointer, .. } => pointer.as_ref().map_or(0, |it| it.as_str().len()),
         }
@@ -90,6 +99,15 @@ impl Update {
             }
             Self::Replace { value } => {
                 buffer.push(REPLACE);
+                put_value(buffer, value);
+            }
+            Self::ReplaceExisting { value } => {
+                // One request becomes either variant, depending on the cluster version. They share
+                // a fingerprint, so that a retry across the upgrade is recognized.
+                buffer.push(match purpose {
+                    Purpose::Log => REPLACE_EXISTING,
+                    Purpose::Fingerprint => REPLACE,
+                });
                 put_value(buffer, value);
             }
             Self::PutLeased { value, lease } => {
@@ -123,6 +141,7 @@ impl Update {
         Some(match cursor.u8()? {
             TOUCH => Self::Touch { ttl: TtlSeconds::new(cursor.varint()?.try_into().ok()?) },
             REPLACE => Self::Replace { value: read_value(bytes, cursor)? },
+            REPLACE_EXISTING => Self::ReplaceExisting { value: read_value(bytes, cursor)? },
             PUT_LEASED => Self::PutLeased {
                 value: read_value(bytes, cursor)?,
                 lease: LeaseRef::read(cursor)?,

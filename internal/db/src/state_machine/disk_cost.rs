@@ -96,7 +96,9 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         Operation::Update { update, .. } => match &**update {
             Update::Touch { .. } | Update::Patch { .. } => true,
             Update::Add { pointer, .. } => pointer.is_some(),
-            Update::Replace { .. } | Update::PutLeased { .. } => false,
+            Update::Replace { .. } | Update::ReplaceExisting { .. } | Update::PutLeased { .. } => {
+                false
+            }
         },
         Operation::Put { .. }
         | Operation::Delete { .. }

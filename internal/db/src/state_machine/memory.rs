@@ -256,7 +256,9 @@ fn rewritten_bytes_max(change: &Change, txn: &Txn) -> usize {
         Operation::Update { update, .. } => match **update {
             Update::Patch { bytes_max, .. } | Update::Add { bytes_max, .. } => Some(bytes_max),
             Update::Touch { .. } => is_prepare.then_some(usize::MAX),
-            Update::Replace { .. } | Update::PutLeased { .. } => None,
+            Update::Replace { .. } | Update::ReplaceExisting { .. } | Update::PutLeased { .. } => {
+                None
+            }
         },
         _ => None,
     });

@@ -67,13 +67,17 @@ impl CommandBatch<'_> {
                 let expires_at = self.end_of(*ttl);
                 return Ok(ValidatedOperation::Touch { key, value, version, expires_at });
             }
-            Update::Replace { value } => (value.clone(), StoreKind::Put),
+            Update::ReplaceExisting { .. } | Update::Patch { create: false, .. }
+                if current.is_none() =>
+            {
+                return Err(OperationError::KeyNotFound);
+            }
+            Update::Replace { value } | Update::ReplaceExisting { value } => {
+                (value.clone(), StoreKind::Put)
+            }
             Update::PutLeased { value, lease } => {
                 lifetime = Lifetime { expires_at: None, lease: Some(lease.id) };
                 (value.clone(), StoreKind::PutLeased(lease.id))
-            }
-            Update::Patch { create: false, .. } if current.is_none() => {
-                return Err(OperationError::KeyNotFound);
             }
             Update::Patch { patch, bytes_max, .. } => {
                 let document = document?;

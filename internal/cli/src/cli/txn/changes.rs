@@ -59,7 +59,7 @@ pub(super) struct Changes {
     /// 15m, 12h, 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
-    /// Keep the current TTL or lease of the keys of --put and --else-put
+    /// Keep the current TTL or lease of the keys of --put and --else-put, which must exist
     #[arg(long, conflicts_with_all = ["ttl", "lease"])]
     keep_ttl: bool,
     /// Attach the keys of --put and --else-put to this lease

@@ -49,9 +49,10 @@ impl TtlUpdates {
                     model.remove(key);
                     delete(key)
                 }
-                (4, _) => {
+                (4, state) => {
+                    let keep_ttl = state.is_some();
                     model.entry(key.clone()).or_default().version = None;
-                    store_with(key, 0, &PutOperation { keep_ttl: true, ..PutOperation::default() })
+                    store_with(key, 0, &PutOperation { keep_ttl, ..PutOperation::default() })
                 }
                 _ => {
                     model.entry(key.clone()).or_insert(KeyState { ttl, version: None }).version =

@@ -57,6 +57,20 @@ fn document_updates_never_change() {
 }
 
 #[test]
+fn replacements_of_a_missing_key_never_change() {
+    let shard = &Shard::new();
+    let creating = Update::Replace { value: json("1") };
+    let strict = Update::ReplaceExisting { value: json("1") };
+    assert_eq!(txn(strict.clone()).fingerprint_input(), txn(creating.clone()).fingerprint_input());
+
+    check_update(shard, strict.clone(), b"\x07\x01\x011", b"\0\x01\0\x03", b"");
+    let row = b"\x01\x01\0\0\0\0\0\0\x001";
+    check_update(shard, creating, b"\x02\x01\x011", b"\x01\0\x01\x01\x01", row);
+    let row = b"\x01\x02\0\0\0\0\0\0\x001";
+    check_update(shard, strict, b"\x07\x01\x011", b"\x01\0\x01\x01\x02", row);
+}
+
+#[test]
 fn leased_puts_never_change() {
     let shard = &Shard::new();
     let leased = |id, user: &str| {

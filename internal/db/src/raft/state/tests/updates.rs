@@ -134,9 +134,10 @@ fn leased(is_verified: bool) -> Update {
 }
 
 /// Transactions that change the value 1 to 2, and keep the key's lifetime.
-fn edits() -> [Txn; 4] {
+fn edits() -> [Txn; 5] {
     [
         txn(Update::Replace { value: json("2") }),
+        txn(Update::ReplaceExisting { value: json("2") }),
         txn(merge("2", false)),
         txn(add(None, 60)),
         only(Operation::Add { key: key(), by: 1 }),

@@ -369,7 +369,8 @@ impl Generator {
     fn update(&mut self, key: Key) -> Operation {
         let update = match self.random.random_range(0..9) {
             0 | 1 => Update::Touch { ttl: self.ttl() },
-            2 => Update::Replace { value: self.value() },
+            2 if self.random.random() => Update::Replace { value: self.value() },
+            2 => Update::ReplaceExisting { value: self.value() },
             3 | 4 => Update::PutLeased { value: self.value(), lease: self.lease() },
             5 => updates::merge(r#"{"n": 1, "copy": null}"#, self.random.random()),
             6 => updates::json_patch(r#"[{"op": "copy", "from": "", "path": "/copy"}]"#),
