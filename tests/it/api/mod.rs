@@ -21,3 +21,4 @@ mod transport;
 mod txn;
 mod versions;
 mod watch;
+mod write_guards;

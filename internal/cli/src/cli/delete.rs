@@ -19,9 +19,12 @@ const HELP: &str = "Examples:
   kvstore delete --prefix user/           (asks first)
   kvstore delete --prefix user/ --yes
   kvstore delete --start log/2024 --end log/2025
+  kvstore delete --prefix log/ --end log/2025
+  kvstore delete --all --start m          (every key from m to the end of the store)
 
 A range is deleted in small batches, not atomically. A key that is written just as the deletion
 starts may be deleted too; later writes are kept.
+A range needs --prefix, or both --start and --end, or --all. The bounds are whole keys.
 An empty --prefix, --start or --end is rejected, because it is usually an unset shell variable.";
 
 /// The options that select a range.
@@ -37,14 +40,14 @@ pub(super) struct Delete {
     /// Delete all keys with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// Start of the range to delete (inclusive); defaults to the first key
+    /// Start of the range to delete (inclusive), as a whole key
     #[arg(long, value_name = "KEY")]
     start: Option<String>,
-    /// End of the range to delete (exclusive); unbounded by default
+    /// End of the range to delete (exclusive), as a whole key
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
-    /// Delete every key
-    #[arg(long, conflicts_with_all = ["prefix", "start", "end"])]
+    /// Delete every key, or every key from --start or before --end
+    #[arg(long, conflicts_with = "prefix")]
     all: bool,
     #[command(flatten)]
     confirmation: ConfirmationArgs,
@@ -71,6 +74,8 @@ struct DeleteCounts {
 
 impl Delete {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        self.check_bounds(output.notation)?;
+
         let client = self.connection.client();
         if self.confirmation.dry_run {
             let (action, preview) = self.preview(&client, output.notation).await?;
@@ -93,6 +98,41 @@ impl Delete {
         };
         let said = format!("deleted {}{missing}", count(deleted.there, "key", "keys"));
         self.form.done(output, &said, &json!({ "count": deleted.there }))
+    }
+
+    /// Rejects bounds that would delete more than they seem to. The server has the same rules, but a
+    /// preview is only a scan, and a node of release 0.7.0 does not have them.
+    fn check_bounds(&self, notation: Notation) -> Result<()> {
+        let quoted = |key: &str| notation.quoted_key(key);
+
+        if let Some(prefix) = &self.prefix {
+            for (option, bound) in [("--start", &self.start), ("--end", &self.end)] {
+                if let Some(bound) = bound.as_ref().filter(|it| !it.starts_with(prefix)) {
+                    return Err(Error::Usage(format!(
+                        "{option} {} does not start with the prefix {}; a bound is a whole key, such as {option} {}",
+                        quoted(bound),
+                        quoted(prefix),
+                        quoted(&format!("{prefix}{bound}"))
+                    )));
+                }
+            }
+            return Ok(());
+        }
+
+        Err(Error::Usage(match (&self.start, &self.end, self.all) {
+            (Some(start), None, false) => format!(
+                "this would delete every key from {} to the end of the store; add --end or --prefix, or confirm with --all",
+                quoted(start)
+            ),
+            (None, Some(end), false) => format!(
+                "this would delete every key of the store before {}; add --start or --prefix, or confirm with --all",
+                quoted(end)
+            ),
+            (Some(_), Some(_), true) => {
+                "--all would have no effect: --start and --end already limit the range".to_owned()
+            }
+            _ => return Ok(()),
+        }))
     }
 
     async fn one(self, client: &Client, output: &mut Output) -> Result<()> {

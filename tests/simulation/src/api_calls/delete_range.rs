@@ -45,11 +45,11 @@ async fn deletes_exactly_the_keys_in_the_range() {
     };
     assert_eq!(deleted(range("b/2", "b/3", "")).await.deleted, 1);
     assert_eq!(deleted(range("", "b/2", "b/")).await.deleted, 1);
-    assert_eq!(deleted(range("c", "", "b/")).await.deleted, 0);
+    assert_eq!(deleted(range("b/4", "", "b/")).await.deleted, 0);
     assert_eq!(keys(&bench).await, ["a", "b/3", "c"]);
     let (status, answer) = post(&bench, "", r#"{"prefix": "b/"}"#).await;
     assert_eq!((status, &answer["deleted"]), (StatusCode::OK, &"1".into()), "{answer}");
-    let (status, answer) = post(&bench, "", r#"{"startKey": "b"}"#).await;
+    let (status, answer) = post(&bench, "", r#"{"startKey": "b", "all": true}"#).await;
     assert_eq!((status, &answer["deleted"]), (StatusCode::OK, &"1".into()), "{answer}");
     let (_, answer) = post(&bench, "", r#"{"all": true}"#).await;
     assert_eq!((&answer["deleted"], keys(&bench).await.len()), (&"1".into(), 0), "{answer}");

@@ -46,8 +46,8 @@ fn comment_that_would_be_lost_rejects_the_write() {
             ("Patch", json!({"key": "x", "merge": "2"})),
             ("Delete", json!({"key": "x"})),
             ("BatchPut", json!({"entries": {"x": "2"}})),
-            ("DeleteRange", json!({"startKey": "c0"})),
-            ("DeleteRange", json!({"endKey": "c/"})),
+            ("DeleteRange", json!({"startKey": "c0", "all": true})),
+            ("DeleteRange", json!({"endKey": "c/", "all": true})),
             ("Txn", json!({"operations": [{"delete": {"key": "x"}}, {"touch": {"key": "c/1"}}]})),
         ] {
             request["comment"] = json!("why");
