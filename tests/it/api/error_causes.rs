@@ -52,7 +52,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("GET watch?state=1", r#"INVALID_REQUEST: state is "1"; it must be true or false"#),
     ("GET kv/range?key=a", r#"UNKNOWN_FIELD: unknown field "key"; the fields are"#),
     ("GET kv/range?limit=99999999999", "INVALID_LIMIT: limit is"),
-    (r#"PUT kv/range {"key":"a","value":"1"}"#, "INVALID_KEY: the key in the request differs"),
+    (r#"PUT keys/range {"key":"a","value":"1"}"#, "INVALID_KEY: the key in the request differs"),
 ];
 
 /// Sends `request`, and returns `REASON: message` for an error and the body otherwise.

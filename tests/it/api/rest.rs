@@ -108,27 +108,41 @@ async fn invalid_json_error_does_not_suggest_the_same_path() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_named_like_an_endpoint_gets_a_canonical_link() {
+async fn key_named_like_an_endpoint_is_written_only_below_keys() {
     let node = TestNode::start().await;
     let http = Client::new();
+    let send = async |method: Method, path: String| {
+        let body = if method == Method::PUT { r#"{"value":"1"}"# } else { "" };
+        http.request(method, node.url(&path)).body(body).send().await.expect("a response")
+    };
+
     for word in ["range", "scan", "stats", "batch", "batch-get"] {
-        let path = node.url(&format!("/api/v1/kv/{word}"));
-        let link = format!("</api/v1/keys/{word}>; rel=\"canonical\"");
-        let put = http.put(&path).body(r#"{"value":"1"}"#).send().await.expect("an answer");
-        assert_eq!(
-            (put.status().as_u16(), &put.headers()["link"]),
-            (200, &link.parse().expect("legal"))
-        );
-        let found = http.get(node.url(&format!("/api/v1/keys/{word}"))).send().await;
-        let found: Value = found.expect("an answer").json().await.expect("JSON");
-        assert_eq!(found["value"], "1", "{word}");
-        let read = http.get(&path).send().await.expect("an answer");
+        let canonical = format!("/api/v1/keys/{word}");
+        assert_eq!(send(Method::PUT, canonical.clone()).await.status(), 200);
+
+        let encoded = format!("%{:02x}{}", word.as_bytes()[0], &word[1..]);
+        for spelling in [word, &encoded] {
+            let path = format!("/api/v1/kv/{spelling}");
+            for method in [Method::PUT, Method::DELETE] {
+                let response = send(method.clone(), path.clone()).await;
+                assert_eq!(response.status(), 400, "{method} {path}");
+                let error = response.text().await.expect("a body");
+                assert!(error.contains("INVALID_KEY") && error.contains(&canonical), "{error}");
+            }
+
+            let patch = send(Method::PATCH, path).await;
+            let allowed = patch.headers()["allow"].to_str().expect("ASCII");
+            assert!(!allowed.contains("PUT") && !allowed.contains("DELETE"), "{allowed}");
+        }
+
+        assert_eq!(stored(&node, word).await.0, "1");
+        let read = send(Method::GET, format!("/api/v1/kv/{word}")).await;
         assert_eq!(read.headers().contains_key("link"), word.starts_with("batch"), "{word}");
-        let deleted = http.delete(&path).send().await.expect("an answer");
-        assert_eq!(deleted.headers()["link"], link.as_str());
     }
-    let other = http.put(node.url("/api/v1/kv/ranges")).body(r#"{"value":"1"}"#).send().await;
-    assert!(!other.expect("an answer").headers().contains_key("link"));
+
+    for key in ["ranges", "scan/1", "Scan", "%2573can"] {
+        assert_eq!(send(Method::PUT, format!("/api/v1/kv/{key}")).await.status(), 200, "{key}");
+    }
 }
 
 /// Sends the raw `request`, and returns everything received until the connection closes.

@@ -68,6 +68,13 @@ const DIFFERENCES: &[(&str, u16, &str)] = &[
     // A wrong method or path is reported as such.
     ("PATCH kv/a", 405, "METHOD_NOT_ALLOWED"),
     ("DELETE access/roles/", 404, "UNKNOWN_PATH"),
+    // A key is not written at the URL of an endpoint. See `send` for the put, which has no `Link` there.
+    (r#"PUT kv/range {"value":"1"}"#, 200, "version"),
+    ("TRACE kv/batch", 405, "use GET, HEAD, POST"),
+    ("TRACE kv/batch-get", 405, "use GET, HEAD, POST"),
+    ("TRACE kv/range", 405, "use GET, HEAD\""),
+    ("TRACE kv/scan", 405, "use GET, HEAD\""),
+    ("TRACE kv/stats", 405, "use GET, HEAD\""),
     // Integers are accepted in every notation, and errors quote them as they were sent.
     (r#"{"if_version":6e3}"#, 409, "version 6000 was required"),
     (r#""keepTtl":6e3}"#, 400, "keepTtl is 6e3"),
@@ -139,7 +146,8 @@ async fn send(
     exchange: &Exchange,
     lease: &str,
 ) -> Response {
-    let line = exchange.request.replace("$LEASE", lease);
+    // The put must succeed, because later responses contain its key and count its version.
+    let line = exchange.request.replace("$LEASE", lease).replace("PUT kv/range", "PUT keys/range");
     let mut parts = line.splitn(3, ' ');
     let [method, path, body] = std::array::from_fn(|_| parts.next().unwrap_or_default());
     let url = node.url(&format!("/api/v1/{path}"));

@@ -18,6 +18,9 @@ const DOCUMENTS: &str = "/api/v1/json";
 /// Like [`DOCUMENTS`], for values that are any text, such as YAML.
 const TEXTS: &str = "/api/v1/text";
 
+/// The URL prefix that keys share with endpoints such as `/api/v1/kv/scan`.
+const KV: &str = "/api/v1/kv";
+
 /// The endpoint that grants and lists leases. A further segment is a lease id.
 const LEASES: &str = "/api/v1/leases";
 
@@ -57,7 +60,7 @@ impl<'a> Target<'a> {
     /// # Errors
     ///
     /// UNKNOWN_PATH. INVALID_KEY if the key is empty, has malformed percent-encoding, or is not
-    /// UTF-8. INVALID_REQUEST for another invalid variable.
+    /// UTF-8, and for a write of a key that is named like an endpoint. INVALID_REQUEST for another invalid variable.
     pub(super) fn parse(method: &Method, path: &'a str) -> Result<Self> {
         for (prefix, format) in [(DOCUMENTS, BodyFormat::Json), (TEXTS, BodyFormat::Text)] {
             if let Some(encoded) = below(path, prefix) {
@@ -84,7 +87,17 @@ impl<'a> Target<'a> {
             }
             _ => decode(encoded).ok_or_else(|| invalid("the path is not percent-encoded UTF-8"))?,
         };
-        Ok(if method == route.method { Self::Rpc(route, variable) } else { Self::WrongMethod })
+        if method != route.method {
+            return Ok(Self::WrongMethod);
+        }
+
+        if writes_reserved_key(route, &variable) {
+            let message = format!(
+                "{KV}/{variable} is an endpoint, so the key {variable:?} cannot be written at this path; use /api/v1/keys/{variable}"
+            );
+            return Err(Error::new(Reason::InvalidKey, message));
+        }
+        Ok(Self::Rpc(route, variable))
     }
 
     /// Returns the key at the end of the path.
@@ -96,11 +109,18 @@ impl<'a> Target<'a> {
     }
 
     /// If `path` names a key with this method but an endpoint with another, returns a `Link` header
-    /// with the key's unambiguous URL. For example, PUT `/api/v1/kv/range` writes the key `range`.
+    /// with the key's unambiguous URL. For example, GET `/api/v1/kv/batch` reads the key `batch`.
     pub(super) fn canonical_link(&self, path: &str) -> Option<HeaderValue> {
         let key = self.key().filter(|_| ROUTES.iter().any(|route| route.prefix == path))?;
         HeaderValue::try_from(format!("</api/v1/keys/{key}>; rel=\"canonical\"")).ok()
     }
+}
+
+/// True if `route` writes `key` at the URL of an endpoint. A client that then reads the same URL could
+/// receive the entire store. `key` is decoded, because a proxy may decode the URL of that read.
+fn writes_reserved_key(route: &Route, key: &str) -> bool {
+    let is_endpoint = |it: &Route| it.variable.is_empty() && below(it.prefix, KV) == Some(key);
+    route.prefix == KV && route.method != "GET" && ROUTES.iter().any(is_endpoint)
 }
 
 /// Returns the routes that match `path`, each with the encoded value of its variable.
@@ -155,7 +175,11 @@ pub(super) fn allowed_methods(path: &str) -> String {
     }
 
     let mut methods = vec!["GET", "PUT", "PATCH", "DELETE", "POST"];
-    methods.retain(|method| routes(path).any(|(route, _)| route.method == *method));
+    let is_allowed =
+        |route, encoded| !decode(encoded).is_some_and(|key| writes_reserved_key(route, &key));
+    methods.retain(|method| {
+        routes(path).any(|(route, encoded)| route.method == *method && is_allowed(route, encoded))
+    });
     methods.join(", ").replace("GET", "GET, HEAD")
 }
 
