@@ -148,11 +148,14 @@ func TestNotFoundResolvesAnUnknownOutcome(t *testing.T) {
 func TestKeepTTLFollowsEarlierWritesOfATransaction(t *testing.T) {
 	txn := &Transaction{writes: map[string]Operation{}}
 	txn.Put("leased", 1, WithLease(7))
-	txn.Delete("deleted")
-	for key, lease := range map[string]uint64{"leased": 7, "deleted": 0, "stored": 0} {
+	for key, lease := range map[string]uint64{"leased": 7, "stored": 0} {
 		txn.Put(key, 2, WithKeepTTL())
 		if put := txn.writes[key].message.GetPut(); put.GetLease() != lease || put.KeepTtl != (key == "stored") {
 			t.Error(put)
 		}
 	}
+
+	txn.Delete("deleted")
+	txn.Put("deleted", 2, WithKeepTTL())
+	mustBe(t, txn.failed, ErrKeyNotFound)
 }

@@ -20,7 +20,7 @@ var (
 	// ErrVersionMismatch means that [WithIfUnchanged] or [WithIfVersion] failed, or that [Client.Transact] kept
 	// conflicting with other writers until its deadline. Nothing was written.
 	ErrVersionMismatch = errors.New("kvstore: version mismatch")
-	// ErrKeyNotFound means that the key of a touch or a patch, or the version of a rollback, does not exist.
+	// ErrKeyNotFound means that a key that a write requires, or the version of a rollback, does not exist.
 	ErrKeyNotFound = errors.New("kvstore: key not found")
 	// ErrFieldNotFound means that the document has no part at the pointer.
 	ErrFieldNotFound = errors.New("kvstore: field not found")

@@ -161,14 +161,14 @@ func ttlSeconds(ttl time.Duration) (uint32, error) {
 	return uint32((ttl + time.Second - 1) / time.Second), nil
 }
 
-// WithKeepTTL keeps the key's current TTL or lease. It excludes [WithTTL] and [WithLease]. For Put, OpPut and their
-// variants.
+// WithKeepTTL keeps the key's current TTL or lease. If the key is missing, the call fails with [ErrKeyNotFound]. It
+// excludes [WithTTL] and [WithLease]. For Put, OpPut and their variants.
 func WithKeepTTL() Option {
 	return option("WithKeepTTL", callPut|callOpPut, func(o *options) { o.keepTTL = true })
 }
 
-// WithIfExists writes only if the key exists. Otherwise the call fails with [ErrKeyNotFound]. Without it, a late put
-// with [WithKeepTTL] recreates a deleted key without a TTL. For Put, PutText and PutRaw.
+// WithIfExists writes only if the key exists. Otherwise the call fails with [ErrKeyNotFound]. For Put, PutText
+// and PutRaw.
 func WithIfExists() Option {
 	return option("WithIfExists", callPut, func(o *options) { o.ifExists = true })
 }
@@ -252,7 +252,8 @@ func WithKeysOnly() Option {
 	return option("WithKeysOnly", ranges|callWatch|callHistory|callRangeAt, func(o *options) { o.keysOnly = true })
 }
 
-// WithAll confirms that every key is meant when no bound or prefix is set. For DeleteRange and PurgeHistoryPrefix.
+// WithAll confirms a range that extends to the first or the last key of the store. A prefix or bound that is set
+// still applies. For DeleteRange and PurgeHistoryPrefix.
 func WithAll() Option {
 	return option("WithAll", callDeleteRange|callPurgeHistoryPrefix, func(o *options) { o.all = true })
 }

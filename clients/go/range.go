@@ -133,7 +133,8 @@ func (c *Client) Count(ctx context.Context, given ...Option) (int, error) {
 }
 
 // DeleteRange deletes the keys in a range that exist when the call starts, and returns how many it deleted.
-// A key written at the start of the call may be deleted too. Without a bound, it requires [WithAll].
+// A key written at the start of the call may be deleted too. It requires a prefix, or both bounds, or [WithAll].
+// A bound is a whole key, and must start with the prefix.
 //
 // It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it fails with
 // [ErrOutcomeUnknown], and a retry deletes the rest. Keys deleted by a failed attempt are not counted.

@@ -174,8 +174,14 @@ func (t *Transaction) write(key string, operation Operation) {
 	t.fail(operation.err)
 	put := operation.message.GetPut()
 	if earlier, ok := t.writes[key]; ok && put.GetKeepTtl() && put.Ttl == nil && put.Lease == nil {
+		kept := earlier.message.GetPut()
+		if kept == nil {
+			message := fmt.Sprintf("cannot keep the TTL of %q, because the transaction has deleted the key", key)
+			t.fail(&Error{Code: codes.NotFound, Reason: reasonKeyNotFound, Message: message})
+			return
+		}
+
 		// Only the last write is sent, so it must carry the TTL or lease that the earlier write would have left.
-		kept := cmp.Or(earlier.message.GetPut(), &pb.PutOperation{})
 		put.Ttl, put.KeepTtl, put.Lease = kept.Ttl, kept.KeepTtl, kept.Lease
 	}
 	t.writes[key] = operation

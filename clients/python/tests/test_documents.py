@@ -146,8 +146,10 @@ def test_keep_ttl_in_transact_follows_buffered_writes(serve: Serve) -> None:
     def write(t: kvstore.Transaction) -> None:
         t.put("a", 1, lease=7)
         t.delete("b")
-        for key in "abc":
+        for key in "ac":
             t.put(key, 2, keep_ttl=True)
+        with pytest.raises(kvstore.KeyNotFound):
+            t.put("b", 2, keep_ttl=True)
 
     server = serve(answer(kv_pb2.TxnResponse(succeeded=True)))
     server.ring = VERSION_3
@@ -155,6 +157,6 @@ def test_keep_ttl_in_transact_follows_buffered_writes(serve: Serve) -> None:
         kv.transact(write)
     assert list(server.requests[0].operations) == [
         kvstore.put("a", 2, lease=7),
-        kvstore.put("b", 2),
+        kvstore.delete("b"),
         kvstore.put("c", 2, keep_ttl=True),
     ]

@@ -108,10 +108,7 @@ export interface DeleteOptions extends WriteOptions, CommentOptions {
 }
 
 export interface PutOptions extends DeleteOptions, ExpiryOptions {
-  /**
-   * Write only if the key exists, or else throw `key-not-found`. Without it, a late put with `keepTtl` recreates a
-   * deleted key without a TTL.
-   */
+  /** Write only if the key exists, or else throw `key-not-found`. */
   ifExists?: boolean | undefined;
 }
 
@@ -180,11 +177,11 @@ export interface CountOptions extends ReadOptions, Pick<ScanOptions, "prefix" | 
 export interface DeleteRangeOptions extends CallOptions, CommentOptions {
   /** Restricts the range to keys with this prefix. */
   prefix?: string | undefined;
-  /** The start of the range, inclusive. */
+  /** The start of the range, inclusive. It is a whole key, and must start with `prefix`. */
   start?: string | undefined;
-  /** The end of the range, exclusive. Empty or `undefined` means no upper bound, so validate a computed value first. */
+  /** The end of the range, exclusive. Likewise a whole key. */
   end?: string | undefined;
-  /** Must be true to delete every key, when no bound is set. */
+  /** Must be true if there is no `prefix`, and `start` or `end` is missing or empty. The other bound still applies. */
   all?: boolean | undefined;
 }
 

@@ -40,7 +40,7 @@ interface PendingCall {
 export interface ExpiryOptions {
   /** Seconds until the key expires, rounded up. If absent, the key does not expire. */
   ttl?: number | undefined;
-  /** Keep the key's current TTL or lease. */
+  /** Keep the key's current TTL or lease. If the key is missing, the write throws `key-not-found`. */
   keepTtl?: boolean | undefined;
   /** Attach the key to the lease with this id. If the lease has ended, the write throws `lease-not-found`. */
   lease?: bigint | undefined;
@@ -144,7 +144,11 @@ export class Transaction {
     if (earlier === undefined || !keepTtl || ttl !== undefined || lease !== undefined) {
       return { ttl, keepTtl, lease };
     }
-    return earlier.case === "put" ? lifetime(earlier.value) : {};
+    if (earlier.case !== "put") {
+      const message = `cannot keep the TTL of ${JSON.stringify(key)}, because the transaction has deleted the key`;
+      throw new KvError("key-not-found", "NOT_FOUND", "KEY_NOT_FOUND", message);
+    }
+    return lifetime(earlier.value);
   }
 
   #write(key: string, operation: Operation): void {

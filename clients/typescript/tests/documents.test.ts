@@ -118,7 +118,8 @@ test("keepTtl in transact follows buffered writes", async () => {
   await kv.transact((t) => {
     t.put("a", 1, { lease: 7n });
     t.delete("b");
-    for (const key of "abc") t.put(key, 2, { keepTtl: true });
+    for (const key of "ac") t.put(key, 2, { keepTtl: true });
+    assert.throws(() => t.put("b", 2, { keepTtl: true }), { kind: "key-not-found" });
   });
-  assert.deepEqual(puts.map(({ lease, keepTtl }) => [lease, keepTtl]), [[7n, false], [undefined, false], [undefined, true]]);
+  assert.deepEqual(puts.map(({ lease, keepTtl }) => [lease, keepTtl]), [[7n, false], [undefined, undefined], [undefined, true]]);
 });

@@ -149,14 +149,13 @@ class Client(HistoryMethods):
 
         ttl: seconds until the key expires, or a `timedelta`, rounded up to whole seconds. Without it, the key does not
         expire, and any previous TTL is removed.
-        keep_ttl: keep the key's current TTL or lease instead.
+        keep_ttl: keep the key's current TTL or lease instead. Raises `KeyNotFound` if the key is missing.
         lease: attach the key to the lease with this id instead. Raises `LeaseNotFound` if the lease has ended.
         if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
         `VersionMismatch`.
         if_unchanged: like `if_version`, but takes the result of a `get` of this key: its entry, or `None` if the key
         must still be missing.
-        if_exists: write only if the key exists, or else raise `KeyNotFound`. Without it, a late put with `keep_ttl`
-        recreates a deleted key without a TTL.
+        if_exists: write only if the key exists, or else raise `KeyNotFound`.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
         comment: a comment for the key history, 1 to 256 bytes. The write fails if no history policy covers the key.
@@ -354,9 +353,11 @@ class Client(HistoryMethods):
 
         A key that is written at the start of the call may be deleted too.
 
-        Without a bound, it requires `all=True`. It is not atomic: readers may
-        see a partly deleted range. If the deadline expires partway, it raises `OutcomeUnknown`, and a retry deletes
-        the rest. Keys deleted by a failed attempt are not counted.
+        It requires a `prefix`, or both `start` and `end`, or `all=True`, with which the range may extend to the first
+        or the last key of the store. A bound is a whole key, and must start with the prefix.
+
+        It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it raises
+        `OutcomeUnknown`, and a retry deletes the rest. Keys deleted by a failed attempt are not counted.
         """
         operation = operations.delete_range(prefix, start, end, all)
         return self._run(operation.with_comment(comment), timeout)

@@ -21,7 +21,7 @@ from kvstore import _txn as txn
 from kvstore._arguments import Ttl
 from kvstore._operations import Entry, Operation
 from kvstore._txn import TxnResult
-from kvstore.errors import DeadlineExceeded, KvError, VersionMismatch
+from kvstore.errors import DeadlineExceeded, KeyNotFound, KvError, VersionMismatch
 from kvstore.v1 import kv_pb2
 
 #: Upper bounds of the random wait before the function runs again. The first doubles up to the second.
@@ -76,6 +76,10 @@ class Writes:
 
             earlier = self._writes.get(put.key)
             if earlier is not None and put.keep_ttl and not (put.HasField("ttl") or put.HasField("lease")):
+                if not earlier.HasField("put"):
+                    message = f"cannot keep the TTL of {put.key!r}, because the transaction has deleted the key"
+                    raise KeyNotFound(message, "NOT_FOUND", "KEY_NOT_FOUND")
+
                 # Only the last write of a key is sent, so it must carry the lifetime that the earlier write set.
                 put.keep_ttl = earlier.put.keep_ttl
                 if earlier.put.HasField("ttl"):

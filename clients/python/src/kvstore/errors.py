@@ -77,7 +77,7 @@ class VersionMismatch(KvError):
 
 
 class KeyNotFound(KvError):
-    """The key of a touch or patch does not exist. Nothing was written."""
+    """The key of a touch, a patch, or a put with `keep_ttl` or `if_exists` does not exist. Nothing was written."""
 
 
 class FieldNotFound(KvError):

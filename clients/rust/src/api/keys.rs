@@ -113,8 +113,7 @@ impl Put {
         self.if_version(0)
     }
 
-    /// Fails with [`KeyNotFound`](crate::ErrorKind::KeyNotFound) if the key does not exist. Without
-    /// it, a late put with [`Self::keep_ttl`] recreates a deleted key without a TTL.
+    /// Fails with [`KeyNotFound`](crate::ErrorKind::KeyNotFound) if the key does not exist.
     pub fn if_exists(mut self) -> Self {
         self.message.if_exists = true;
         self

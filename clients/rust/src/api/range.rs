@@ -237,7 +237,8 @@ awaitable!(DeleteRange => u64);
 impl DeleteRange {
     options!(prefix, bounds, comment, timeout);
 
-    /// Deletes all keys. Without this option, a request that has no prefix or bound is rejected.
+    /// Allows the range to extend to the first or the last key of the store. Without this option, a
+    /// request needs a prefix or both bounds. The bounds that are set still apply.
     pub fn all(mut self) -> Self {
         self.message.all = true;
         self

@@ -176,7 +176,7 @@ macro_rules! options {
         }
     };
     (@ keep_ttl) => {
-        /// Keeps the key's TTL or lease, which a put otherwise removes.
+        /// Keeps the key's TTL or lease, which a put otherwise removes. The key must exist.
         pub fn keep_ttl(mut self) -> Self {
             self.message.keep_ttl = true;
             self

@@ -140,13 +140,17 @@ impl Transaction {
         self.update(|run| {
             let mut put = put.into_message()?;
             let keeps_ttl = put.keep_ttl && put.ttl.is_none() && put.lease.is_none();
-            if keeps_ttl && let Some(earlier) = run.writes.remove(&put.key) {
-                // Only the last write is sent, so it inherits what the earlier write would have left.
-                put = pb::PutOperation {
-                    key: put.key,
-                    content: put.content,
-                    ..earlier.unwrap_or_default()
+            if keeps_ttl && let Some(earlier) = run.writes.get(&put.key).cloned() {
+                let Some(earlier) = earlier else {
+                    let message = format!(
+                        "cannot keep the TTL of {:?}, because the transaction has deleted the key",
+                        put.key
+                    );
+                    return Err(Error::new(Code::NotFound, "KEY_NOT_FOUND", message));
                 };
+
+                // Only the last write is sent, so it inherits what the earlier write would have left.
+                put = pb::PutOperation { key: put.key, content: put.content, ..earlier };
             }
             run.writes.insert(put.key.clone(), Some(put));
             Ok(())

@@ -71,3 +71,15 @@ async fn buffered_writes_are_visible_and_end_with_the_function() -> Result<()> {
     assert_eq!(kind(ended.delete(key)), ErrorKind::InvalidArgument);
     Ok(())
 }
+
+#[tokio::test]
+async fn keep_ttl_does_not_revive_a_buffered_delete() -> Result<()> {
+    let (client, key) = &setup();
+    let outcome = client.transact(|t| async move {
+        t.delete(key)?;
+        t.write(Op::put(key, &1).keep_ttl())
+    });
+    assert_eq!(kind(outcome.await), ErrorKind::KeyNotFound);
+    assert_eq!(client.get(key).await?, None);
+    Ok(())
+}

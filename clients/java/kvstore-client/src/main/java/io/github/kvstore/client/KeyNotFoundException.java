@@ -3,7 +3,7 @@ package io.github.kvstore.client;
 import io.grpc.Status.Code;
 import java.util.Map;
 
-/** The key of a touch or a patch does not exist. */
+/** A key that the write requires does not exist. */
 public final class KeyNotFoundException extends KvException {
   private static final long serialVersionUID = 1L;
 

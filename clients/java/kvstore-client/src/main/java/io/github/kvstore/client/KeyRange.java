@@ -14,7 +14,10 @@ public final class KeyRange {
     this.all = all;
   }
 
-  /** Selects every key. */
+  /**
+   * Selects every key. To delete a range that extends to the first or the last key of the store,
+   * start from this range, as in {@code KeyRange.all().withStart("m")}.
+   */
   public static KeyRange all() {
     return new KeyRange("", "", "", true);
   }
@@ -36,12 +39,17 @@ public final class KeyRange {
 
   /** Replaces the inclusive lower bound. */
   public KeyRange withStart(String start) {
-    return new KeyRange(prefix, start, end, false);
+    return new KeyRange(prefix, start, end, staysOpen(start));
   }
 
   /** Replaces the exclusive upper bound. */
   public KeyRange withEnd(String end) {
-    return new KeyRange(prefix, start, end, false);
+    return new KeyRange(prefix, start, end, staysOpen(end));
+  }
+
+  /** An empty bound withdraws {@link #all}, because it is usually a value that was never set. */
+  private boolean staysOpen(String bound) {
+    return all && !Checks.key(bound).isEmpty();
   }
 
   @Override

@@ -358,7 +358,8 @@ public final class KvClient implements AutoCloseable {
 
   /**
    * Deletes the keys in a range, and returns their number. The call is not atomic, and the number
-   * omits keys that a failed attempt deleted. Deleting every key requires {@link KeyRange#all}.
+   * omits keys that a failed attempt deleted. The range needs a prefix or both bounds, unless it
+   * comes from {@link KeyRange#all}. A bound must start with the prefix.
    */
   public long deleteRange(KeyRange range) {
     return execute(calls.deleteRange(range, null));

@@ -64,7 +64,10 @@ public final class PutOptions {
         Checks.ttlSeconds(ttl), keepTtl, lease, ifVersion, ifExists, requestId, comment);
   }
 
-  /** Keeps the key's current TTL or lease. Cannot be combined with a new TTL or lease. */
+  /**
+   * Keeps the key's current TTL or lease. If the key is missing, the call fails with {@link
+   * KeyNotFoundException}. Cannot be combined with a new TTL or lease.
+   */
   public PutOptions withKeepTtl() {
     return new PutOptions(ttl, true, lease, ifVersion, ifExists, requestId, comment);
   }
@@ -92,10 +95,7 @@ public final class PutOptions {
         ttl, keepTtl, lease, ExpectedVersion.of(entry), ifExists, requestId, comment);
   }
 
-  /**
-   * Writes only if the key exists. Otherwise the call fails with {@link KeyNotFoundException}.
-   * Without it, a late put with {@link #withKeepTtl} recreates a deleted key without a TTL.
-   */
+  /** Writes only if the key exists. Otherwise the call fails with {@link KeyNotFoundException}. */
   public PutOptions withIfExists() {
     return new PutOptions(ttl, keepTtl, lease, ifVersion, true, requestId, comment);
   }

@@ -272,6 +272,12 @@ public final class Transaction {
     if (!put.getKeepTtl() || put.hasTtl() || put.hasLease()) {
       return later;
     }
+    if (!earlier.hasPut()) {
+      String message =
+          "cannot keep the TTL of \"%s\", because the transaction has deleted the key"
+              .formatted(put.getKey());
+      throw new KeyNotFoundException(Code.NOT_FOUND, "KEY_NOT_FOUND", message, Map.of());
+    }
     return Operation.newBuilder()
         .setPut(
             earlier.getPut().toBuilder().mergeFrom(put).setKeepTtl(earlier.getPut().getKeepTtl()))

@@ -91,6 +91,19 @@ class TransactTest extends FakeNodeFixture {
   }
 
   @Test
+  void keepTtlDoesNotReviveABufferedDelete() {
+    assertThatThrownBy(
+            () ->
+                client.transactWithoutResult(
+                    tx -> {
+                      tx.delete("a");
+                      tx.put("a", 2, PutOptions.defaults().withKeepTtl());
+                    }))
+        .isInstanceOf(KeyNotFoundException.class);
+    assertThat(commits).isEmpty();
+  }
+
+  @Test
   void singleReadSendsNoCommit() {
     client.transact(tx -> tx.get("a"));
     assertThat(commits).isEmpty();
