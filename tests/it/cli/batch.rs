@@ -367,7 +367,7 @@ async fn oversized_entries_are_named_and_can_be_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn projections_are_imported_with_one_warning() {
+async fn projections_are_imported_only_on_request() {
     let node = TestNode::start().await;
     for key in ["u/1", "u/2"] {
         kvstore(&node, &["put", key, r#"{"name":"Ada","age":36}"#], b"").done();
@@ -381,8 +381,11 @@ async fn projections_are_imported_with_one_warning() {
     let export = kvstore(&node, &["scan", "--fields", "name"], b"").done();
     for command in [&["batch", "--dry-run"][..], &["batch"], &["batch", "--duplicates", "fail"]] {
         let ended = kvstore(&node, command, export.as_bytes());
-        assert_eq!((ended.code, ended.err.lines().count()), (0, 1), "{}", ended.err);
+        assert_eq!((ended.code, ended.err.lines().count()), (1, 1), "{}", ended.err);
         assert!(ended.err.contains(r#""u/1" looks like the output of --fields"#), "{}", ended.err);
     }
+    assert_eq!(text(&stored(&node).await["u/1"]), r#"{"name":"Ada","age":36}"#);
+
+    kvstore(&node, &["batch", "--allow-projections"], export.as_bytes()).done();
     assert_eq!(text(&stored(&node).await["u/2"]), r#"{"/name":"Ada"}"#);
 }

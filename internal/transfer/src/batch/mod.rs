@@ -50,7 +50,6 @@ use self::event::{BadLine, Event};
 use self::input::Input;
 use self::options::InputOptions;
 use self::pack::{Batch, Packer, Sizes};
-use self::projection::ProjectionCheck;
 use self::report::Report;
 use self::source::Source;
 use super::args::{CommentArgs, Connection, OutputArgs, ttl};
@@ -173,11 +172,10 @@ fn rejected(reason: &str) -> Error {
 /// and the first entries.
 fn check(source: &Source, input: &mut Input) -> Result<(Report, Vec<Entry>)> {
     let (mut report, mut first) = (Report::default(), Vec::new());
-    let mut projections = ProjectionCheck { is_active: source.options.is_native() };
     let bar = input.progress_bar().with_message("checking");
     let read = source.read(&mut bar.wrap_read(&mut *input), &mut |event| {
+        projection::check(&event, &source.options)?;
         report.observe(&event);
-        projections.observe(&event);
         if let Event::Entry(_, entry) = event
             && first.len() < PREVIEW_ENTRIES
         {
@@ -204,10 +202,9 @@ fn read_batches(
     batches: &Sender<Result<Batch, BadLine>>,
 ) -> Report {
     let (mut report, mut packer) = (Report::default(), Packer::default());
-    let mut projections = ProjectionCheck { is_active: !source.options.checks_first() };
     let read = source.read(input, &mut |event| {
+        projection::check(&event, &source.options)?;
         report.observe(&event);
-        projections.observe(&event);
         match event {
             Event::Entry(position, mut entry) => {
                 entry.ttl = entry.ttl.or(ttl);

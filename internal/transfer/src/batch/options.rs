@@ -101,6 +101,9 @@ pub(super) struct InputOptions {
     /// Accept an etcd export in which every value is empty, as it is with --keys-only
     #[arg(long)]
     pub(super) allow_empty_values: bool,
+    /// Accept values whose member names are all JSON Pointers, as in the output of `scan --fields`
+    #[arg(long)]
+    pub(super) allow_projections: bool,
     /// Form of the values in REST output [default: detected]
     #[arg(long, value_name = "FORM")]
     pub(super) values: Option<Values>,
@@ -173,6 +176,11 @@ impl InputOptions {
                 self.values.is_some() && !self.is_native(),
                 "values",
                 "REST output, without --key and --from",
+            ),
+            (
+                self.allow_projections && !self.is_native(),
+                "allow-projections",
+                "kvstore's own exports, without --key and --from",
             ),
             (self.csv.booleans && !is(&[Csv]), "booleans", "CSV with --key"),
             (self.csv.no_header && !is(&[Csv]), "no-header", "CSV with --key"),

@@ -1,34 +1,29 @@
-//! Warns when an import would replace documents with their projections, as in
+//! Stops an import that would replace documents with their projections, as in
 //! `kvstore scan --fields name | kvstore batch`.
 //!
 //! An export does not mark projections, so they are recognized by their member names, which are
-//! JSON Pointers. A complete document can have such names too, so the import continues.
+//! JSON Pointers. A complete document can have such names too, and needs `--allow-projections`.
 
 use super::entry::Content;
-use super::event::Event;
+use super::event::{BadLine, Event};
 use super::fields::Fields;
 use super::hints::excerpt;
-use crate::output::print_message;
+use super::options::InputOptions;
 
-pub(super) struct ProjectionCheck {
-    pub(super) is_active: bool,
-}
-
-impl ProjectionCheck {
-    /// Warns of the first projection immediately, so that the user can interrupt a long import.
-    pub(super) fn observe(&mut self, event: &Event) {
-        if self.is_active
-            && let Event::Entry(_, entry) = event
-            && let Content::Json(value) = &entry.content
-            && is_projection(value)
-        {
-            self.is_active = false;
-            print_message(&format!(
-                "warning: the value of {:?} looks like the output of --fields; importing it replaces the whole document with these fields; to copy documents, export them without --fields",
-                excerpt(&entry.key)
-            ));
-        }
+/// Fails if `event` is an entry of a kvstore export whose value looks like a projection.
+pub(super) fn check(event: &Event, options: &InputOptions) -> Result<(), BadLine> {
+    if options.is_native()
+        && !options.allow_projections
+        && let Event::Entry(position, entry) = event
+        && let Content::Json(value) = &entry.content
+        && is_projection(value)
+    {
+        return Err(position.bad(&format!(
+            "the value of {:?} looks like the output of --fields, and would replace the whole document; export without --fields, or add --allow-projections",
+            excerpt(&entry.key)
+        )));
     }
+    Ok(())
 }
 
 fn is_projection(value: &str) -> bool {
