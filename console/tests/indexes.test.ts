@@ -92,6 +92,9 @@ test("an administrator creates and drops an index, and sees what is invalid", ()
 
     await button(page, "New index").click();
     await submit({ Name: "by-city", Fields: "other" });
+    await page.getByText("Enter a prefix, or select all keys").waitFor();
+    await page.getByRole("checkbox", { name: "All keys" }).check();
+    await button(page, "Create index").click();
     await page.getByRole("dialog").getByText("FAILED_PRECONDITION").waitFor();
     await button(page, "Cancel").click();
 

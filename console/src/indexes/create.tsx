@@ -4,7 +4,7 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { useAction } from "../load.js";
 import { Button, CliHint, Dialog, Failure, Field, toast } from "../ui/index.js";
-import { KeysChoice } from "../ui/keys-choice.js";
+import { AllKeysChoice, KeysChoice } from "../ui/keys-choice.js";
 import { createCommand, type Draft, validate } from "./definition.js";
 import { createIndex } from "./request.js";
 
@@ -27,7 +27,12 @@ export function CreateDialog({ onWarning, onClose }: CreateProps) {
   const [byPattern, setByPattern] = useState(false);
   const [draft, setDraft] = useState(EMPTY);
   const [submitted, setSubmitted] = useState(false);
+  const [all, setAll] = useState(false);
   const { definition, problems } = validate(draft, byPattern);
+  const everything = !byPattern && draft.prefix === "";
+  if (everything && !all) {
+    problems.prefix = "Enter a prefix, or select all keys.";
+  }
   const valid = Object.keys(problems).length === 0;
 
   const { run, busy, failure } = useAction(async () => {
@@ -83,7 +88,8 @@ export function CreateDialog({ onWarning, onClose }: CreateProps) {
               "Key pattern",
               "Such as tenants/*/orders/, where * is any one segment. A query must stay within one match.",
             )
-          : input("prefix", "Key prefix", "Such as orders/. Leave it empty to index all keys.")}
+          : input("prefix", "Key prefix", "Such as orders/.")}
+        {everything && <AllKeysChoice checked={all} onChange={setAll} />}
       </KeysChoice>
       {input(
         "fields",

@@ -104,7 +104,8 @@ export function createCommand(definition: Definition): string {
   const { name, prefix, pattern, fields, segments, delimiter } = definition;
   const words = [
     keyCommand(`index create ${quoted(name)}`),
-    `--${pattern ? "pattern" : "prefix"}=${quoted(keyText(pattern || prefix))}`,
+    (pattern || prefix) &&
+      `--${pattern ? "pattern" : "prefix"}=${quoted(keyText(pattern || prefix))}`,
     `--fields=${quoted(fields.map(fieldName).join(","))}`,
     segments > 0 && `--segments=${segments}`,
     delimiter && `--delimiter=${quoted(delimiter)}`,
