@@ -222,7 +222,9 @@ test("large documents are spread over pages", async () => {
 });
 
 test("a user's own prefixes are the roots, and no request is denied", async () => {
-  await cluster.cli(..."role set mixed --read users/100 --read config/ --write inbox/".split(" "));
+  await cluster.cli(
+    ..."role set mixed -y --read users/100 --read config/ --write inbox/".split(" "),
+  );
   const token = await cluster.addUser("mixed", "mixed");
   await cluster.visit(
     "#/keys?live=yes",

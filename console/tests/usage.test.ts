@@ -114,9 +114,11 @@ test("an administrator sets, overrides and deletes quotas, which a user can only
     await assertAccessible(page);
 
     // The form and the CLI must agree on the unit.
-    await cluster.shell("kvstore quota set --pattern 'orders/*/' --max-bytes 100MB --max-keys 4");
+    await cluster.shell(
+      "kvstore quota set --pattern 'orders/*/' --max-bytes 100MB --max-keys 4 -y",
+    );
     const expected = await cluster.cli("quota", "list");
-    await cluster.shell(await hint(page));
+    await cluster.shell(`${await hint(page)} --yes`);
     assert.equal(await cluster.cli("quota", "list"), expected);
     await confirm(page, "Set quota");
     assert.equal(await cluster.cli("quota", "list"), expected);

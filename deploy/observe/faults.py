@@ -635,7 +635,7 @@ def leaked_leases(stage: Stage) -> None:
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(grant, [20_000] * 4))
     node.raises("many_leases")
-    node.run("lease", "revoke", "--owner", "", "--yes")
+    node.run("lease", "revoke", "--no-owner", "--yes")
     node.clears("many_leases")
 
 

@@ -35,8 +35,13 @@ pub enum Error {
 }
 
 impl Error {
-    /// Exit code for a missing key, field or lease.
+    /// Exit code for a missing key, field, lease, index or quota.
     pub const NOT_FOUND: u8 = 3;
+
+    /// Creates the error for a name that does not exist, with the exit code [`Self::NOT_FOUND`].
+    pub fn not_found(message: String) -> Self {
+        Self::Failed(message).with_code(Self::NOT_FOUND)
+    }
 
     /// Replaces the exit code.
     pub fn with_code(self, code: u8) -> Self {

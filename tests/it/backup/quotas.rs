@@ -114,5 +114,9 @@ async fn invalid_requests_name_the_problem() {
         let text = response.text().await.expect("text");
         assert!(text.contains(problem), "{text}");
     }
-    assert!(cli(&node, "quota set --prefix t/*/ --max-keys 1 --no-wait").err.contains("warning"));
+    assert!(
+        cli(&node, "quota set --prefix t/*/ --max-keys 1 --no-wait")
+            .failed(2)
+            .contains("--pattern")
+    );
 }

@@ -46,7 +46,9 @@ async fn patch_detects_its_kind_and_reads_windows_files() {
 async fn ttl_is_set_kept_and_removed() {
     let node = TestNode::start().await;
     let run = |line: &str| cli(&node, line);
-    run("touch k --ttl 1h").failed(3);
+    for line in ["touch k --ttl 1h", "put k 1 --keep-ttl", "txn --put k=1 --keep-ttl"] {
+        assert!(run(line).failed(3).contains("KEY_NOT_FOUND"), "{line}");
+    }
     assert_eq!(run("touch k").code, 2);
     for (line, hours) in [
         ("txn --add k=1 --add-ttl 1h", Some(1)),
@@ -133,14 +135,14 @@ async fn leases_are_revoked_by_owner() {
     assert_eq!(run("lease revoke").code, 2);
     assert_eq!(run("lease revoke --dry-run").code, 2);
     assert_eq!(run("lease revoke 7 --dry-run").code, 2);
+    run("user set ada").done();
     assert_eq!(run("lease revoke --owner ada").done(), "revoked 0 leases\n");
-    assert_eq!(run("lease revoke --owner= --dry-run").done(), "would revoke 2 leases\n");
+    assert_eq!(run("lease revoke --no-owner --dry-run").done(), "would revoke 2 leases\n");
     assert_eq!(run("count").done(), "1\n");
 
-    let revoked = run("lease revoke --owner=");
-    assert!(revoked.err.contains("warning: this will revoke 2 leases without an owner"));
-    assert_eq!((revoked.code, revoked.out.as_slice()), (0, &b"revoked 2 leases\n"[..]));
-    assert_eq!(run("lease revoke --owner= -o json").json()["leases"], 0);
+    assert!(run("lease revoke --no-owner").failed(2).contains("revoke 2 leases without an owner"));
+    assert_eq!(run("lease revoke --no-owner --yes").done(), "revoked 2 leases\n");
+    assert_eq!(run("lease revoke --no-owner -o json").json()["leases"], 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

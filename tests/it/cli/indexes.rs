@@ -34,7 +34,7 @@ fn follow_advice(node: &TestNode, query: &[&str]) -> String {
     shell.env("PATH", Path::new(PROGRAM).parent().expect("a directory"));
     let created = run(shell.args(["-c", &error[start..]]), b"");
     assert_eq!(created.code, 0, "{error}{}", created.err);
-    assert_eq!(created.err.contains("warning"), query[1].contains('*'), "{error}{}", created.err);
+    assert!(!created.err.contains("warning"), "{error}{}", created.err);
 
     kvstore(node, query, b"").done()
 }
@@ -55,7 +55,7 @@ async fn indexes_are_created_listed_and_dropped() {
     assert!(run("index list").done().contains("by-status  o/      /status,/a/b  -          ready"));
 
     assert_eq!(run("index drop by-status").done(), "dropped\n");
-    assert_eq!(run("index drop by-status -o json").json(), json!({"dropped": false}));
+    assert!(run("index drop by-status").failed(3).contains("there is no index"));
     assert_eq!(run("index list -o json").done(), "");
 
     let started = run("index create t --field /a,b --segments 1 --delimiter : --no-wait -o json");
@@ -72,8 +72,9 @@ async fn pattern_covers_one_collection_of_every_tenant() {
         run(&format!("put {key} {}", json!({"n": n}))).done();
     }
 
-    let literal = run("index create literal --prefix t/*/o/ --fields n");
-    assert!(literal.code == 0 && literal.err.contains("--pattern"), "{}", literal.err);
+    let literal = "index create literal --prefix t/*/o/ --fields n";
+    assert!(run(literal).failed(2).contains("--pattern"));
+    run(&format!("{literal} --yes")).done();
     let index = run("index create i --pattern t/*/o/ --fields n -o json").json();
     assert_eq!((&index["pattern"], &index["documentsBackfilled"]), (&json!("t/*/o/"), &json!(3)));
     assert!(run("index list").done().contains("t/*/o/  /n      pattern    ready"));

@@ -268,16 +268,6 @@ async fn script_without_an_interpreter_line_runs_in_the_shell() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ttl_that_an_election_may_outlast_causes_a_warning() {
-    let node = TestNode::start().await;
-    cli(&node, "lock l --ttl 10 -- /bin/true").done();
-
-    let short = cli(&node, "lock l --ttl 6 -- /bin/true");
-    assert_eq!(short.code, 0);
-    assert!(short.err.contains("omit --ttl to use 10s"), "{}", short.err);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn script_that_cannot_start_is_explained() {
     let node = TestNode::start().await;
     let directory = tempfile::tempdir().expect("a temporary directory");

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
+use crate::cli::documents::cli;
 use crate::support::cli::{Ended, program, run};
 use crate::support::node::TestNode;
 
@@ -16,6 +17,24 @@ const REJECTED: &[(&str, &str)] = &[
     ("delete --prefix '' --start log/1 --yes", "--prefix is empty"),
     ("rm --prefix log/ --end '' --yes", "--end is empty"),
     ("delete --prefix '' --yes", "--all"),
+    ("delete --start log/1 --yes", "from \"log/1\" to the end of the store"),
+    ("delete --end log/2 --yes", "of the store before \"log/2\""),
+    ("delete --prefix log/ --start 2 --yes", "such as --start \"log/2\""),
+    ("delete --prefix log/ --end z --dry-run", "such as --end \"log/z\""),
+    ("delete --all --start log/1 --end log/2 --yes", "--all would"),
+    ("delete --all --start '' --yes", "--start is empty"),
+    ("role set acme --read ''", "use --read-all"),
+    ("role set acme --read acme/ --write '' --yes", "use --write-all"),
+    ("role set acme --write tenants/acme", "tenants/acme2"),
+    ("quota set --prefix '' --max-keys 100", "--prefix is empty"),
+    ("quota set --prefix t/*/ --max-keys 100", "--pattern"),
+    ("quota delete --prefix ''", "--prefix is empty"),
+    ("etcd quota delete --prefix ''", "--prefix is empty"),
+    ("index create i --prefix '' --fields a", "--prefix is empty"),
+    ("lease revoke --owner '' --yes", "use --no-owner"),
+    ("backup prune backups --keep-last 1 --cluster ''", "--cluster is empty"),
+    ("backup restore backups --prefix '' --existing keep", "--prefix is empty"),
+    ("backup restore backups --prefix log/ --to '' --existing exact --yes", "--to is empty"),
     ("backup restore backups --prefix '' --existing replace", "--prefix is empty"),
     ("history enable --prefix ''", "--prefix is empty"),
     ("history disable --prefix '' --yes", "--prefix is empty"),
@@ -116,9 +135,9 @@ const ACCEPTED: &[&str] = &[
     "txn --if-absent lock --put lock=1 --ttl 30s --add visits=1",
     "txn --if-exists lock --get lock --else-put lock=1 --ttl 30s",
     "delete lock --yes",
-    "delete --start log/2 --yes",
-    "backup restore backups --prefix '' --to old/",
-    "backup restore backups --prefix '' --existing keep",
+    "delete --all --start log/2 --yes",
+    "backup restore backups --all --to old/",
+    "backup restore backups --all --existing keep",
     "backup restore backups --prefix log/ --existing replace",
     "backup restore backups --all --existing replace",
     "backup restore backups --all --to older/",
@@ -194,6 +213,55 @@ async fn ineffective_options_and_empty_bounds_are_usage_errors() {
     }
     assert!(failures.is_empty(), "{failures:#?}");
     assert_eq!(setup.run("scan", &[]).done(), before, "a rejected command changes nothing");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_range_is_deleted_only_as_far_as_stated() {
+    let node = TestNode::start().await;
+    cli(&node, "txn --put a=1 --put b=1 --put log/1=1 --put log/2=1 --put m=1 --put z=1").done();
+
+    for (range, left) in [
+        ("--prefix log/ --start log/2", "a b log/1 m z"),
+        ("--all --start m", "a b log/1"),
+        ("--all --end b", "b log/1"),
+    ] {
+        cli(&node, &format!("delete {range} --yes")).done();
+        assert_eq!(cli(&node, "ls").done().trim().replace('\n', " "), left, "{range}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mistyped_name_is_an_error_and_creates_nothing() {
+    let node = TestNode::start().await;
+    cli(&node, "history enable --prefix config/").done();
+    let users = cli(&node, "user list").done();
+
+    let mut failures = Vec::new();
+    for (line, expected) in [
+        ("user disable typo", 1),
+        ("user set typo --new-certificates", 1),
+        ("user set typo --no-role", 1),
+        ("user set typo --no-certificate", 1),
+        ("user set typo --rate 5", 1),
+        ("user set typo --enable", 1),
+        ("index drop typo", 3),
+        ("quota delete --prefix typo/", 3),
+        ("history disable --prefix typo/ --yes", 3),
+        ("history purge config/typo --yes", 3),
+        ("lease revoke --owner typo --yes", 3),
+        ("lease revoke 12345", 3),
+    ] {
+        let Ended { code, out, err } = cli(&node, line);
+        if code != expected || !out.is_empty() {
+            failures.push(format!("{line}: exit code {code}: {err}"));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+    assert_eq!(cli(&node, "user list").done(), users);
+
+    assert_eq!(cli(&node, "user set ada --role reader").done(), "user ada is created\n");
+    assert_eq!(cli(&node, "user set ada --no-role").done(), "user ada is set\n");
+    assert_eq!(cli(&node, "user disable subject --create").done(), "user subject is disabled\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -68,7 +68,7 @@ async fn secured_node_serves_only_metrics_and_probes_without_a_role() {
         command.env("KVSTORE_ENDPOINTS", node.node.grpc_url().replace("http:", "https:"));
         run(command.args(arguments).env("KVSTORE_SECURITY_DIR", &admin), b"").done()
     };
-    cli(&["role", "set", "app", "--read", "", "--write", ""]);
+    cli(&["role", "set", "app", "--read-all", "--write-all"]);
     cli(&["user", "set", "ada", "--role", "app"]);
     let token = cli(&["token", "create", "ada"]).trim().to_owned();
 

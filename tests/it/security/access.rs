@@ -26,8 +26,7 @@ async fn users_roles_and_tokens_outlive_a_restart() {
     {
         let cli = |args: &[&str]| kvstore(&node, args, b"");
         cli(&["role", "set", "orders", "--read", "orders/", "--write", "orders/"]).done();
-        let warned = cli(&["role", "set", "wide", "--read", "orders"]);
-        assert!(warned.code == 0 && warned.err.contains("orders2"), "{}", warned.err);
+        cli(&["role", "set", "wide", "--read", "orders", "--yes"]).done();
         assert!(cli(&["user", "set", "ada", "--role", "none"]).failed(1).contains("orders"));
         cli(&["user", "set", "ada", "--role", "orders"]).done();
         let foreign = directory.path().join("token");
@@ -72,8 +71,7 @@ async fn token_is_revoked_by_its_text_and_unknown_names_are_reported() {
     }
     assert!(cli(&["user", "delete", "adda"]).failed(1).contains("there is no user adda"));
     assert!(cli(&["role", "delete", "none"]).failed(1).contains("there is no role none"));
-    let disabled = cli(&["user", "disable", "adda"]);
-    assert!(disabled.code == 0 && disabled.err.contains("no user adda"), "{}", disabled.err);
+    assert!(cli(&["user", "disable", "adda"]).failed(1).contains("there is no user adda"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -188,7 +188,7 @@ async fn jwt_subjects_can_be_disabled_and_an_emptied_key_file_revokes_all_tokens
             (status, &caller["user"], &caller["read"]),
             (200, &json!(subject), &json!([""]))
         );
-        assert_eq!(node.cli("admin", &["user", "disable", subject]).code, 0);
+        assert_eq!(node.cli("admin", &["user", "disable", subject, "--create"]).code, 0);
         assert_eq!(node.whoami(&token).await.0, 401, "{subject}");
         let name = utf8_percent_encode(subject, NON_ALPHANUMERIC).to_string();
         let url = format!("{}/api/v1/access/users/{}", node.server.http, name.replace("%3A", ":"));

@@ -75,6 +75,9 @@ pub(super) enum UserCommand {
     Disable {
         /// Name of the user
         name: String,
+        /// Create the user if necessary, to lock out a JWT subject that has no user
+        #[arg(long)]
+        create: bool,
         /// Proceed even if no administrator would remain
         #[arg(long)]
         force: bool,
@@ -110,6 +113,13 @@ impl UserCommand {
                 force,
                 look,
             } => {
+                // A restriction of a mistyped name must not look successful.
+                let grants = !roles.is_empty() || !certificates.is_empty();
+                let limits = rate.is_some() || in_flight.is_some();
+                let adjusts = no_role || no_certificate || new_certificates || enable || limits;
+                let advice =
+                    (adjusts && !grants).then_some("create it with `kvstore user set NAME`");
+
                 let names = |names: Vec<String>| Some(Names { names });
                 let request = SetUserRequest {
                     name,
@@ -126,13 +136,14 @@ impl UserCommand {
                     force,
                 };
 
-                set_user(request, "is set", &look, output).await
+                set_user(request, advice, &look, output).await
             }
             Self::Password(args) => args.run(output).await,
-            Self::Disable { name, force, look } => {
+            Self::Disable { name, create, force, look } => {
                 let disabled = Some(true);
                 let request = SetUserRequest { name, disabled, force, ..SetUserRequest::default() };
-                set_user(request, "is disabled", &look, output).await
+                let advice = (!create).then_some("add --create for the subject of a JWT");
+                set_user(request, advice, &look, output).await
             }
             Self::Delete { name, force, look } => {
                 let request = DeleteUserRequest { name: name.clone(), force };
@@ -143,29 +154,33 @@ impl UserCommand {
     }
 }
 
+/// Creates or updates a user. If there is `advice_if_missing`, the user must exist.
 async fn set_user(
     request: SetUserRequest,
-    done: &str,
+    advice_if_missing: Option<&str>,
     look: &InspectArgs,
     output: &mut Output,
 ) -> Result<()> {
     let name = request.name.clone();
     let client = look.connection.client();
-    // Revoking the access of an unknown user is not an error, because a client can authenticate
-    // with a JWT whose subject was never created as a user.
-    let revokes = request.disabled == Some(true) || request.new_certificates;
-    let is_unknown = revokes
-        && name != ANONYMOUS
-        && !client.get_access(GetAccessRequest {}).await?.users.iter().any(|it| it.name == name);
-    let pending = client.set_user(request).await?.pending;
-    if is_unknown {
-        print_message(&format!(
-            "there was no user {name}, so it was created; unless it is the subject of a JWT, check the name with `kvstore user list`"
-        ));
+    let users = client.get_access(GetAccessRequest {}).await?.users;
+    let is_new = name != ANONYMOUS && !users.iter().any(|user| user.name == name);
+    if is_new && let Some(advice) = advice_if_missing {
+        return Err(Error::Failed(format!(
+            "there is no user {name}, so nothing was changed; see `kvstore user list`, or {advice}"
+        )));
     }
+
+    let state = match (request.disabled, is_new) {
+        (Some(true), _) => "disabled",
+        (_, true) => "created",
+        (_, false) => "set",
+    };
+    let pending = client.set_user(request).await?.pending;
     warn_pending_nodes(&pending);
-    let object = json!({ "user": name, "pending": pending });
-    look.form.done(output, &format!("user {name} {done}"), &object)
+
+    let object = json!({ "user": name, "created": is_new, "pending": pending });
+    look.form.done(output, &format!("user {name} is {state}"), &object)
 }
 
 /// Warns about nodes that have not confirmed a permission change.
@@ -248,15 +263,24 @@ pub(super) enum RoleCommand {
     Set {
         /// Name of the role
         name: String,
-        /// Allow reading keys with this prefix; may be repeated. An empty prefix matches all keys
+        /// Allow reading keys with this prefix; may be repeated
         #[arg(long, value_name = "PREFIX")]
         read: Vec<String>,
+        /// Allow reading all keys
+        #[arg(long, conflicts_with = "read")]
+        read_all: bool,
         /// Allow writing keys with this prefix; may be repeated. Does not imply read permission
         #[arg(long, value_name = "PREFIX")]
         write: Vec<String>,
+        /// Allow writing all keys
+        #[arg(long, conflicts_with = "write")]
+        write_all: bool,
         /// Allow viewing node status and metrics
         #[arg(long)]
         observe: bool,
+        /// Accept a prefix that ends in a letter or digit, although `orders` also covers `orders-old`
+        #[arg(long, short)]
+        yes: bool,
         #[command(flatten)]
         look: InspectArgs,
     },
@@ -273,15 +297,10 @@ impl RoleCommand {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::List(look) => list_roles(&look, output).await,
-            Self::Set { name, read, write, observe, look } => {
-                for prefix in read.iter().chain(&write) {
-                    if prefix.ends_with(|last: char| last.is_alphanumeric()) {
-                        print_message(&format!(
-                            "prefix {prefix:?} also matches keys such as {:?}; you may want to end the prefix with a separator",
-                            format!("{prefix}2")
-                        ));
-                    }
-                }
+            // `usage::check` has evaluated `--yes`.
+            Self::Set { name, read, read_all, write, write_all, observe, yes: _, look } => {
+                let read = if read_all { vec![String::new()] } else { read };
+                let write = if write_all { vec![String::new()] } else { write };
 
                 let client = look.connection.client();
                 let mut request = SetRoleRequest { name: name.clone(), read, write, observe };

@@ -51,7 +51,7 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Drop an index, or cancel its build; documents are not changed
+    /// Drop an index, or cancel its build; documents are not changed. Exits with 3 if there is none
     Drop {
         /// The index's name
         name: String,
@@ -77,11 +77,12 @@ impl Command {
             Self::List { form, connection } => list(&connection.client(), &form, output).await,
             Self::Drop { name, form, connection } => {
                 let mut request = DropIndexRequest::default();
-                request.name = name;
-                let dropped = connection.client().drop_index(request).await?.dropped;
-
-                let text = if dropped { "dropped" } else { "was absent" };
-                form.done(output, text, &json!({ "dropped": dropped }))
+                request.name.clone_from(&name);
+                if !connection.client().drop_index(request).await?.dropped {
+                    let message = format!("there is no index {name:?}; see `kvstore index list`");
+                    return Err(Error::not_found(message));
+                }
+                form.done(output, "dropped", &json!({ "dropped": true }))
             }
         }
     }
@@ -128,6 +129,9 @@ pub(super) struct Create {
     /// Do not wait for the build; `kvstore index list` shows its progress
     #[arg(long)]
     no_wait: bool,
+    /// Accept a * in --prefix, where it matches only an asterisk
+    #[arg(long, short, requires = "prefix")]
+    yes: bool,
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
@@ -156,9 +160,6 @@ impl Create {
         let Some(mut index) = response.index else {
             return Err(Error::Failed("the node's response has no index".to_owned()));
         };
-        if !response.warning.is_empty() {
-            print_message(&format!("warning: {}", visible(&response.warning, false)));
-        }
         if response.created
             && let Some(prefix) = sample_prefix(&client, &index).await
         {

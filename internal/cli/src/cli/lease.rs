@@ -8,8 +8,9 @@ use super::args::{Connection, OutputArgs, lease_id, ttl};
 use super::confirmation::{ConfirmationArgs, Preview};
 use super::error::{Error, Result};
 use super::output::{Output, count, print_message, visible};
+use crate::access::ANONYMOUS;
 use crate::net::{Client, Failure};
-use crate::proto::admin::RevokeLeasesRequest;
+use crate::proto::admin::{GetAccessRequest, RevokeLeasesRequest};
 use crate::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, Lease, ListLeasesRequest, RenewLeasesRequest,
     RevokeLeaseRequest,
@@ -49,15 +50,18 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// End a lease, or all leases of one owner, and delete their keys
+    /// End a lease, or all leases of one owner, and delete their keys. Exits with 3 if there is no
+    /// such lease or owner
     Revoke {
         /// The lease's id
-        #[arg(value_parser = lease_id, required_unless_present = "owner", conflicts_with = "dry_run")]
+        #[arg(value_parser = lease_id, required_unless_present_any = ["owner", "no_owner"], conflicts_with = "dry_run")]
         id: Option<u64>,
-        /// Revoke all leases of this user; needs the admin permission. An empty name selects the
-        /// leases that were granted without authentication
+        /// Revoke all leases of this user; needs the admin permission
         #[arg(long, value_name = "NAME", conflicts_with = "id")]
         owner: Option<String>,
+        /// Revoke all leases that were granted without authentication; needs the admin permission
+        #[arg(long, conflicts_with_all = ["id", "owner"])]
+        no_owner: bool,
         #[command(flatten)]
         confirmation: ConfirmationArgs,
         #[command(flatten)]
@@ -112,8 +116,9 @@ impl Command {
                 let lease = client.resume_lease(id).await?;
                 Err(lease.keep_alive().await.into())
             }
-            Self::Revoke { id: None, owner, confirmation, form, connection } => {
-                let owner = owner.expect("clap requires an id or an owner");
+            Self::Revoke { id: None, owner, no_owner, confirmation, form, connection } => {
+                assert_ne!(owner.is_some(), no_owner, "clap requires exactly one selection");
+                let owner = owner.unwrap_or_default();
                 let dry_run = confirmation.dry_run;
                 let client = connection.client();
                 if !dry_run && !confirmation.yes {
@@ -122,15 +127,21 @@ impl Command {
 
                 let mut leases = 0;
                 revoke_all(&client, &owner, dry_run, &mut leases).await?;
+                if leases == 0 && !no_owner {
+                    require_user(&client, &owner).await?;
+                }
+
                 let verb = if dry_run { "would revoke" } else { "revoked" };
                 let text = format!("{verb} {}", count(leases, "lease", "leases"));
                 form.done(output, &text, &json!({ "leases": leases, "dryRun": dry_run }))
             }
             Self::Revoke { id: Some(id), form, connection, .. } => {
-                let revoked =
-                    connection.client().revoke_lease(RevokeLeaseRequest { id }).await?.revoked;
-                let text = if revoked { "revoked" } else { "was absent" };
-                form.done(output, text, &json!({ "revoked": revoked }))
+                if !connection.client().revoke_lease(RevokeLeaseRequest { id }).await?.revoked {
+                    let id = output.notation.lease(id);
+                    let message = format!("LEASE_NOT_FOUND: lease {id} has ended or never existed");
+                    return Err(Error::not_found(message));
+                }
+                form.done(output, "revoked", &json!({ "revoked": true }))
             }
             Self::Show { id, form, connection } => {
                 show(&connection.client(), id, &form, output).await
@@ -156,6 +167,17 @@ async fn confirm_revocation(
     let whose =
         if owner.is_empty() { "without an owner".to_owned() } else { format!("of {owner:?}") };
     options.confirm(&format!("revoke {leases} {whose}, and delete the attached keys"))
+}
+
+/// Fails if `owner`, who has no leases, is not a user either, because the name is probably mistyped.
+async fn require_user(client: &Client, owner: &str) -> Result<()> {
+    let users = client.get_access(GetAccessRequest {}).await?.users;
+    if owner == ANONYMOUS || users.iter().any(|user| user.name == owner) {
+        return Ok(());
+    }
+    Err(Error::not_found(format!(
+        "there is no user {owner}, and no lease has that owner; see `kvstore lease list`"
+    )))
 }
 
 /// Revokes or only counts the leases of `owner`, and adds each page's number to `leases`.
@@ -198,7 +220,7 @@ async fn renew(
     let ended: Vec<_> = response.ended.iter().map(|id| output.notation.lease(*id)).collect();
     let message =
         format!("LEASE_NOT_FOUND: these leases have ended or never existed: {}", ended.join(", "));
-    Err(Error::Failed(message).with_code(Error::NOT_FOUND))
+    Err(Error::not_found(message))
 }
 
 async fn show(client: &Client, id: u64, form: &OutputArgs, output: &mut Output) -> Result<()> {

@@ -12,7 +12,7 @@ use super::args::Connection;
 use super::confirmation::{ConfirmationArgs, Preview, is_outage, print_dry_run};
 use super::error::{Error, Result};
 use super::notation::Notation;
-use super::output::{Output, count, print_message, size, visible};
+use super::output::{Output, count, print_message, size};
 use crate::cluster::KeyPattern;
 use crate::net::Client;
 use crate::proto::v1::{
@@ -35,7 +35,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 pub(super) enum Command {
     /// Create a quota, or replace its limits
     Set(Set),
-    /// Remove a quota; the keys stay
+    /// Remove a quota; the keys stay. Exits with 3 if there is none
     Delete(Delete),
     /// List the quotas
     List(InspectArgs),
@@ -130,9 +130,6 @@ impl Set {
         }
 
         let response = client.set_quota(request).await?;
-        if !response.warning.is_empty() {
-            print_message(&format!("warning: {}", visible(&response.warning, false)));
-        }
         let Some(mut quota) = response.quota else {
             return Err(Error::Failed("the node's response has no quota".to_owned()));
         };
@@ -190,9 +187,8 @@ impl Set {
         if let Some(action) = preview.action(notation) {
             self.confirmation.confirm(&action)?;
         } else if !preview.is_complete {
-            print_message(
-                "warning: cannot check in time whether existing data has reached the limit",
-            );
+            self.confirmation
+                .confirm("set a limit that could not be compared with existing data")?;
         }
         Ok(())
     }
@@ -239,13 +235,13 @@ impl Delete {
         let name = shown(request.prefix.as_deref().unwrap_or(&request.pattern), output.notation);
         let kind = if request.prefix.is_some() { "prefix" } else { "pattern" };
 
-        let deleted = self.common.connection.client().delete_quota(request).await?.deleted;
-        let text = if deleted {
-            format!("quota of {name} deleted")
-        } else {
-            format!("no quota has the {kind} {name}; `kvstore quota list` shows the quotas")
-        };
-        self.common.form.done(output, &text, &json!({ "deleted": deleted }))
+        if !self.common.connection.client().delete_quota(request).await?.deleted {
+            return Err(Error::not_found(format!(
+                "no quota has the {kind} {name}; `kvstore quota list` shows the quotas"
+            )));
+        }
+        let text = format!("quota of {name} deleted");
+        self.common.form.done(output, &text, &json!({ "deleted": true }))
     }
 }
 

@@ -1,5 +1,5 @@
-//! Rejects command lines with an option that would have no effect, and destructive commands with an
-//! empty bound. The check runs before a command connects to a node or changes a file.
+//! Rejects command lines with an option that would have no effect, and changes whose scope is empty or
+//! probably mistyped. The check runs before a command connects to a node or changes a file.
 //!
 //! Only options that were typed are rejected. Environment variables such as `KVSTORE_ENDPOINTS` are
 //! usually set for all commands, so a command that does not need one ignores it. The rules are not
@@ -7,15 +7,16 @@
 //! waives a `requires` whose target conflicts with another option, and cannot give a reason.
 
 use std::any::Any;
+use std::ffi::OsStr;
 use std::path::Path;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use super::error::{Error, Result};
-use super::output::print_message;
 use crate::backup;
 use crate::bench::{Transport, Workload};
+use crate::cluster::KeyPattern;
 use crate::net::Endpoint;
 use crate::net::tls::CallerSecurity;
 
@@ -47,6 +48,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
         line = Invocation { command, matches };
     }
 
+    scope(path.strip_prefix(&["etcd"]).unwrap_or(&path), &line)?;
     match path.as_slice() {
         ["delete"] | ["etcd", "delete"] => delete(&line)?,
         ["ls"] | ["etcd", "ls"] => {
@@ -62,7 +64,6 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
         ["history", "enable" | "disable" | "purge"] => {
             line.reject_empty("prefix", "for every key, use --all")?;
         }
-        ["quota", "set"] | ["etcd", "quota", "set"] => quota(&line)?,
         ["rollback"] => rollback(&line)?,
         ["config"] => config(&line)?,
         ["doctor"] => doctor(&line)?,
@@ -83,6 +84,49 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
     security(&line)
 }
 
+/// Rejects an option that would give the change of the command `path` another scope than was meant.
+/// Commands that only read accept an empty prefix or bound, with which a script starts to page.
+fn scope(path: &[&str], line: &Invocation<'_>) -> Result<()> {
+    match path {
+        ["quota", "set" | "delete"] => {
+            line.reject_empty("prefix", "for the quota on every key, use --all")?;
+        }
+        ["index", "create"] => {
+            line.reject_empty("prefix", "to index every key, omit the option")?;
+        }
+        ["role", "set"] => role(line)?,
+        ["lease", "revoke"] => {
+            line.reject_empty("owner", "for the leases that have no owner, use --no-owner")?;
+        }
+        ["backup", _] => {
+            let advice = "pass an id from `kvstore backup list`, or omit the option";
+            ["cluster", "history"].into_iter().try_for_each(|id| line.reject_empty(id, advice))?;
+        }
+        _ => {}
+    }
+
+    if matches!(path, ["quota", "set"] | ["index", "create"] | ["history", "enable"]) {
+        line.reject_unconfirmed("prefix", KeyPattern::warning_for_prefix)?;
+    }
+    Ok(())
+}
+
+fn role(line: &Invocation<'_>) -> Result<()> {
+    let covers_neighbors = |prefix: &str| {
+        prefix.ends_with(char::is_alphanumeric).then(|| {
+            format!(
+                "the prefix {prefix:?} also grants keys such as {:?}; end it with a separator",
+                format!("{prefix}2")
+            )
+        })
+    };
+
+    for option in ["read", "write"] {
+        line.reject_empty(option, &format!("to grant every key, use --{option}-all"))?;
+    }
+    ["read", "write"].into_iter().try_for_each(|it| line.reject_unconfirmed(it, covers_neighbors))
+}
+
 fn delete(line: &Invocation<'_>) -> Result<()> {
     if line.has("keys") {
         line.reject(&["dry-run"], "it applies only to a range; `kvstore get` shows a key")?;
@@ -90,7 +134,7 @@ fn delete(line: &Invocation<'_>) -> Result<()> {
     if line.has("dry-run") {
         line.reject(&["comment"], "--dry-run changes nothing")?;
     }
-    let advice = "omit the option for an open-ended range; to delete every key, use --all";
+    let advice = "for an open-ended range, or to delete every key, use --all";
     ["prefix", "start", "end"].into_iter().try_for_each(|bound| line.reject_empty(bound, advice))
 }
 
@@ -130,18 +174,6 @@ fn rollback(line: &Invocation<'_>) -> Result<()> {
     line.reject_empty("prefix", "to roll back every key, use --all")
 }
 
-/// Release 0.6.0 accepted an empty prefix, but had no `--yes`.
-fn quota(line: &Invocation<'_>) -> Result<()> {
-    let checked = line.reject_empty("prefix", "for a quota on every key, use --all");
-    match checked {
-        Err(error) if !line.has("yes") => {
-            print_message(&format!("warning: {error}"));
-            Ok(())
-        }
-        _ => checked,
-    }
-}
-
 fn config(line: &Invocation<'_>) -> Result<()> {
     if line.has("endpoint") {
         line.reject(&NODE_OPTIONS, "--endpoint shows the configuration of a running node")
@@ -176,8 +208,10 @@ fn restore(line: &Invocation<'_>) -> Result<()> {
     if line.has("give-up") {
         line.reject(&["to", "existing"], "--give-up restores no keys")?;
     }
-    if line.matches.get_raw("existing").is_some_and(|mut how| how.any(|how| how == "replace")) {
-        line.reject_empty("prefix", "to replace every key, use --all")?;
+    line.reject_empty("prefix", "to restore every key, use --all")?;
+    let overwrites = |how: &OsStr| how == "replace" || how == "exact";
+    if line.matches.get_raw("existing").is_some_and(|mut how| how.any(overwrites)) {
+        line.reject_empty("to", "to remove the prefix from the keys, use --existing keep")?;
     }
     Ok(())
 }
@@ -306,11 +340,22 @@ impl<'a> Invocation<'a> {
         }
     }
 
-    /// Fails if the option `name`, which bounds a key range, is an empty string. That typically
-    /// comes from an unset shell variable, and would leave the range unbounded.
+    /// Fails if `mistake` describes a value of the option `name`, unless the user confirms the value
+    /// with `--yes`, or only previews the command.
+    fn reject_unconfirmed(&self, name: &str, mistake: fn(&str) -> Option<String>) -> Result<()> {
+        match self.values::<String>(name).find_map(|value| mistake(value)) {
+            Some(why) if !self.has("yes") && !self.has("dry-run") => {
+                Err(Error::Usage(format!("{why}, or confirm the prefix with --yes")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the option `name`, which limits what a command changes, is an empty string. That
+    /// typically comes from an unset shell variable.
     fn reject_empty(&self, name: &str, advice: &str) -> Result<()> {
         if self.values::<String>(name).any(String::is_empty) {
-            let message = format!("--{name} is empty, so it would not limit the keys; {advice}");
+            let message = format!("--{name} is empty, as from an unset shell variable; {advice}");
             return Err(Error::Usage(message));
         }
         Ok(())

@@ -113,7 +113,7 @@ func roleEnd(prefix string) string {
 // addTenant creates a user who may read and write the prefixes.
 func (p *securedPair) addTenant(name string, prefixes ...string) *session {
 	ctx := p.t.Context()
-	role := "role set " + name
+	role := "role set --yes " + name
 	required(p.root.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name}))
 	for _, prefix := range prefixes {
 		end := roleEnd(prefix)

@@ -69,7 +69,7 @@ func expectTexts(t *testing.T, output string, texts ...string) {
 
 func TestSecuritySnapshotKeepsRights(t *testing.T) {
 	p := newSecuredNode(t)
-	p.operate("role set app --read /a/ --write /a/ --write /in/ --read /zürich/ --write /東京/ --read ÿ")
+	p.operate("role set app --read /a/ --write /a/ --write /in/ --read /zürich/ --write /東京/ --read ÿ --yes")
 	p.operate("role set root --read /r/")
 	p.addLogin("boss", "--role admin --role app --role reader")
 	p.addLogin("ada", "--role app --role root")

@@ -203,7 +203,7 @@ def users(bed: Testbed, etcd: Path | None) -> None:
     expect(len(events(unsecured, 2)), 5, "the history without a snapshot")
 
     target = SecuredNode(bed, "secured")
-    output(target.command("role", "set", "taken", "--read="))
+    output(target.command("role", "set", "taken", "--read-all"))
     output(target.command("user", "set", "existing", "--role=taken"))
     planned = target.json(*live, "--from-user=root", "--dry-run")
     omitted = [

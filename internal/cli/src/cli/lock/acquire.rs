@@ -79,19 +79,4 @@ impl Lock {
         let message = format!("the lock {name:?} is held, and --wait has run out");
         Err(Error::Failed(message).with_code(NOT_ACQUIRED))
     }
-
-    /// Returns `--ttl` or else the cluster's `default`, and warns if an election may outlast it.
-    pub(super) fn choose_ttl(&self, default: u32) -> u32 {
-        let ttl = self.ttl.unwrap_or(default);
-
-        // A renewal has almost half of the TTL to succeed. An election takes up to three election
-        // timeouts, and the default is ten.
-        if ttl <= default * 2 / 3 {
-            print_message(&format!(
-                "warning: with --ttl {ttl}s, a leader election in the cluster may stop the command; omit --ttl to use {default}s"
-            ));
-        }
-
-        ttl
-    }
 }

@@ -61,7 +61,8 @@ pub(super) struct Lock {
     /// The program to run, and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
-    /// Time after which the lock of a crashed holder is freed, in seconds or as 90s, 15m
+    /// Time after which the lock of a crashed holder is freed, in seconds or as 90s, 15m. With less
+    /// than the default, a leader election in the cluster may stop the command
     /// [default: ten of the cluster's election timeouts, at least 10s]
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
@@ -109,7 +110,7 @@ impl Lock {
             ttl = client.default_lock_ttl() => ttl?,
             received = signals.next() => return Err(signals::interrupted(received)),
         };
-        let lock = self.acquire(&client, self.choose_ttl(default_ttl), &mut signals).await?;
+        let lock = self.acquire(&client, self.ttl.unwrap_or(default_ttl), &mut signals).await?;
 
         let grace = lock.lease().ttl() / 10;
         let mut child = Supervisor::process(&self.command, grace, self.linger)
