@@ -25,10 +25,11 @@ fn policy(node: &TestNode) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wildcard_in_a_prefix_warns_and_a_pattern_records() {
+async fn wildcard_in_a_prefix_needs_yes_and_a_pattern_records() {
     let node = TestNode::start().await;
     let run = |line: &str| cli(&node, line);
-    assert!(warning(&node, "history enable --prefix tenants/*/config/").contains("pattern"));
+    assert!(run("history enable --prefix tenants/*/config/").failed(2).contains("pattern"));
+    run("history enable --prefix tenants/*/config/ --yes").done();
     run("history disable --prefix tenants/*/config/ --yes").done();
 
     run("history enable --pattern tenants:*:config: --delimiter :").done();
@@ -36,7 +37,7 @@ async fn wildcard_in_a_prefix_warns_and_a_pattern_records() {
     assert_eq!(column(&node, "tenants:acme:config:a", "value"), [2, 1, 0]);
     assert!(run("history list").done().ends_with("  pattern\n"));
 
-    assert!(run("history disable --prefix tenants:*:config:").done().contains("no policy"));
+    assert!(run("history disable --prefix tenants:*:config:").failed(3).contains("no policy"));
     let disable = "history disable --pattern tenants:*:config:";
     assert!(run(disable).failed(2).contains("with 2 past versions of 1 key"));
     assert_eq!(run(&format!("{disable} --dry-run -o json")).json()["pastVersions"], 2);
@@ -110,7 +111,7 @@ async fn purge_of_a_folder_fails_and_names_the_prefix_option() {
             run(&format!("history purge {key} --yes")).failed(3).contains("--prefix 'tenants/")
         );
     }
-    assert_eq!(run("history purge tenants/acme/sec --yes").done(), "purged 0 past versions\n");
+    assert!(run("history purge tenants/acme/sec --yes").failed(3).contains("has no history"));
 
     let purge = "history purge --prefix tenants/acme/";
     assert!(run(purge).failed(2).contains("--yes"));
@@ -146,12 +147,13 @@ async fn quota_that_blocks_existing_data_says_so_first() {
     run("quota set --prefix t/b/ --max-keys 9").done();
     assert_eq!(blocked("--pattern t/*/ --max-keys 2"), 1);
     run("quota set --pattern t/*/ --max-keys 9").done();
-    assert!(warning(&node, "quota set --pattern t/*/ --max-keys 2").contains("to \"t/a/\", which"));
+    assert!(run("quota set --pattern t/*/ --max-keys 2").failed(2).contains("to \"t/a/\", which"));
 
-    let warned = warning(&node, "quota set --prefix= --max-keys 5");
-    for part in ["--prefix is empty", "--all", "the entire cluster", "5 keys"] {
-        assert!(warned.contains(part), "{warned}");
+    let rejected = run("quota set --all --max-keys 5").failed(2);
+    for part in ["--yes", "the entire cluster", "5 keys"] {
+        assert!(rejected.contains(part), "{rejected}");
     }
+    run("quota set --all --max-keys 5 --yes").done();
     assert_eq!(run("quota delete --all").done(), "quota of (all keys) deleted\n");
 }
 

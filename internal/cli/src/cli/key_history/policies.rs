@@ -9,7 +9,7 @@ use super::times::period;
 use crate::backup::points::format_time;
 use crate::cli::admin::{InspectArgs, row};
 use crate::cli::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
-use crate::cli::error::Result;
+use crate::cli::error::{Error, Result};
 use crate::cli::output::{Output, size, visible};
 use crate::proto::v1::{DisableHistoryRequest, HistoryPolicy, ListHistoryPoliciesRequest};
 
@@ -83,11 +83,12 @@ impl Disable {
 
     fn report(&self, disabled: bool, output: &mut Output) -> Result<()> {
         let scope = scope(self.coverage.text());
-        let text = if disabled {
-            format!("history of {scope} disabled")
-        } else {
-            format!("no policy covers exactly {scope}; `kvstore history list` shows the policies")
-        };
+        if !disabled {
+            return Err(Error::not_found(format!(
+                "no policy covers exactly {scope}; `kvstore history list` shows the policies"
+            )));
+        }
+        let text = format!("history of {scope} disabled");
         self.common.form.done(output, &text, &json!({ "disabled": disabled }))
     }
 }

@@ -48,7 +48,7 @@ impl Purge {
         let client = self.common.connection.client();
         let prefix = self.prefix.clone().or(self.all.then(String::new));
         if let Some(key) = &self.key {
-            reject_folder(&client, key).await?;
+            require_history(&client, key).await?;
         }
 
         if !self.confirmation.yes {
@@ -83,9 +83,9 @@ impl Purge {
     }
 }
 
-/// Fails if `key` has no history and was probably meant as a prefix, because the purge would succeed
-/// and leave the data. Any other key without history is accepted, so that a purge can be repeated.
-async fn reject_folder(client: &Client, key: &str) -> Result<()> {
+/// Fails if `key` has no history, because the purge of a mistyped key or of a folder would succeed and
+/// leave the data.
+async fn require_history(client: &Client, key: &str) -> Result<()> {
     let mut request = ListVersionsRequest::default();
     request.key = Some(key.to_owned());
     if key.is_empty() || has_versions(client, request).await? {
@@ -107,7 +107,7 @@ async fn reject_folder(client: &Client, key: &str) -> Result<()> {
             )));
         }
     }
-    Ok(())
+    Err(not_found(format!("KEY_NOT_FOUND: the key {key:?} has no history, so nothing was purged")))
 }
 
 async fn has_versions(client: &Client, mut request: ListVersionsRequest) -> Result<bool> {
