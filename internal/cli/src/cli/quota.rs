@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use tonic::Code;
 
 use super::admin::{InspectArgs, row};
 use super::args::Connection;
@@ -178,10 +179,12 @@ impl Set {
         let preview = match Preview::of_quota(client, request, pattern.as_ref()).await {
             Ok(preview) => preview,
             Err(failure) if is_outage(&failure) => Preview::default(),
-            Err(failure) if failure.is_unsupported() || failure.is_unconnected() => {
-                return Err(failure.into());
+            Err(failure)
+                if matches!(failure.code, Code::InvalidArgument | Code::PermissionDenied) =>
+            {
+                return Ok(());
             }
-            Err(_) => return Ok(()),
+            Err(failure) => return Err(failure.into()),
         };
 
         if let Some(action) = preview.action(notation) {
