@@ -104,6 +104,7 @@ class Kvstore(Cluster):
         settings = [f"kvstore.hash-ring.split-at-start={json.dumps(self.is_split)}"]
         if node.host != "127.0.0.1":
             settings += [f"server.address={node.host}", f"kvstore.node.host={node.host}", f"kvstore.cluster.secret={CLUSTER_SECRET}"]
+            settings += ["kvstore.cluster.insecure=true"]
         if self.has_short_log:
             settings += ["kvstore.raft.snapshot-log-size=2MB", "kvstore.raft.log-keep=100"]
             # A snapshot includes the change log, which would hold a second copy of each value.

@@ -122,21 +122,23 @@ const RULES: &[Rule] = &[
     (
         &[
             "server.address",
-            "kvstore.cluster.secret",
-            "kvstore.cluster.secret-file",
             "kvstore.cluster.insecure",
-            "kvstore.cluster.members",
-            "kvstore.cluster.join",
             "kvstore.security.dir",
             "kvstore.security.required",
         ],
         |s| {
-            let open = !s.base.server.address.is_loopback() && !s.base.security.keeps_out();
-            let cluster = &s.base.cluster;
-            let without = cluster.secret.is_empty() && cluster.secret_file.is_none();
-            cluster.is_set() && open && without && !cluster.insecure
+            let is_open = !s.base.server.address.is_loopback() && !s.base.security.keeps_out();
+            is_open && !s.base.cluster.insecure
         },
-        "is not loopback, and without a secret anyone who can reach it could impersonate a cluster node; set the same kvstore.cluster.secret (or kvstore.cluster.secret-file) on all nodes, or, on a network that you trust, kvstore.cluster.insecure: true",
+        "is not loopback, and authentication is not required, so anyone who can reach this node could read and change all data; set kvstore.security.dir and leave kvstore.security.required at true, or, on a network that you trust, set kvstore.cluster.insecure: true (KVSTORE_CLUSTER_INSECURE=true)",
+    ),
+    (
+        &["kvstore.etcd.metrics-address", "kvstore.cluster.insecure"],
+        |s| {
+            let is_open = s.etcd_metrics_address.is_some_and(|address| !address.ip().is_loopback());
+            is_open && !s.base.cluster.insecure
+        },
+        "is not loopback, and this port has no authentication, so anyone who can reach it could read the metrics; use 127.0.0.1, or, on a network that you trust, set kvstore.cluster.insecure: true (KVSTORE_CLUSTER_INSECURE=true)",
     ),
     (
         &["kvstore.security.peer-certificates", "kvstore.security.dir"],

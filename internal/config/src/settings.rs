@@ -411,7 +411,7 @@ pub struct Cluster {
     pub secret: String,
     /// `secret-file`: where the secret was read from.
     pub secret_file: Option<PathBuf>,
-    /// `insecure`: true if peers may connect without a secret on a non-loopback address.
+    /// `insecure`: true if the node may serve other hosts without authentication.
     pub insecure: bool,
     /// `replace-after`: how long a member may be down before its replicas are rebuilt on other
     /// nodes; `None` (set to 0) means never.
@@ -534,7 +534,7 @@ pub struct Cors {
     /// `origins`: the origins allowed to make browser requests, as `https://host[:port]` or `*` for
     /// all; none by default.
     pub origins: Vec<String>,
-    /// `hosts`: additional host names that browsers may use for a node that listens on loopback.
+    /// `hosts`: additional host names that browsers may use without TLS.
     pub hosts: Vec<String>,
 }
 

@@ -182,6 +182,7 @@ fn the_three_node_script_of_the_readme_works() {
         .env("SERVER_ADDRESS", "0.0.0.0")
         .env("KVSTORE_STORAGE_DATADIR", "/data/n1")
         .env("KVSTORE_CLUSTER_SECRET", "hunter2")
+        .env("KVSTORE_CLUSTER_INSECURE", "true")
         .env("KVSTORE_CLUSTER_MEMBERS", members);
     let config = world.load().config;
     assert_eq!((config.node.id.as_str(), config.node.host.as_str()), ("n1", "10.0.0.1"));
@@ -404,26 +405,40 @@ fn combinations_that_cannot_work_are_refused() {
 }
 
 #[test]
-fn reachable_peers_need_a_secret_unless_insecure_is_set() {
+fn serving_other_hosts_needs_authentication_or_insecure() {
     let members = "kvstore.cluster.members: node1=a:1, node2=b:1\n";
-    let open = format!("server.address: 0.0.0.0\n{members}");
-    let refusal = "application.yml:1: server.address: is not loopback, and without a secret anyone who can reach it could impersonate a cluster node; set the same kvstore.cluster.secret (or kvstore.cluster.secret-file) on all nodes, or, on a network that you trust, kvstore.cluster.insecure: true";
-    assert_eq!(World::with(&open).refusal(), refusal);
-    let join = "server.address: '::'\nkvstore.node.host: b\nkvstore.cluster.join: a:1\n";
-    assert_eq!(World::with(join).refusal(), refusal);
-    assert_eq!(World::with(&format!("{open}kvstore.cluster.secret: ''\n")).refusal(), refusal);
-    assert_eq!(World::with(&format!("{open}kvstore.cluster.insecure: off\n")).refusal(), refusal);
+    for rest in [
+        "",
+        members,
+        &format!("{members}kvstore.cluster.secret: hunter2\n"),
+        "kvstore.node.host: b\nkvstore.cluster.join: a:1\n",
+        "kvstore.security.dir: n1\nkvstore.security.required: false\n",
+    ] {
+        for address in ["0.0.0.0", "'::'", "192.0.2.1"] {
+            let open = format!("server.address: {address}\n{rest}");
+            let refusal = World::with(&open).refusal();
+            assert!(refusal.starts_with("application.yml:1: server.address: is not loopback"));
+            assert!(refusal.contains("kvstore.cluster.insecure: true"), "{refusal}");
+            World::with(&format!("{open}kvstore.cluster.insecure: true\n")).load();
+        }
 
-    World::with(&format!("{open}kvstore.cluster.secret: hunter2\n")).load();
-    let file = format!("{open}kvstore.cluster.secret-file: key\n");
-    World::with(&file).file("key", "hunter2\n").load();
-    let insecure = World::with(&format!("{open}kvstore.cluster.insecure: true\n")).load();
-    assert!(insecure.config.cluster.insecure);
-    for loopback in ["127.0.0.1", "127.8.0.1", "'::1'", "localhost"] {
-        World::with(&format!("server.address: {loopback}\n{members}")).load();
+        for loopback in ["127.0.0.1", "127.8.0.1", "'::1'", "localhost"] {
+            World::with(&format!("server.address: {loopback}\n{rest}")).load();
+        }
     }
-    // A standalone node has no peers, so it needs no secret.
-    World::with("server.address: 0.0.0.0\n").load();
+
+    World::with(&format!("server.address: 0.0.0.0\n{members}kvstore.security.dir: n1\n")).load();
+}
+
+#[test]
+fn etcd_metrics_for_other_hosts_need_insecure_even_on_a_secured_node() {
+    let secured = "kvstore.etcd.enabled: true\nkvstore.security.dir: n1\n";
+    let open = format!("{secured}kvstore.etcd.metrics-address: 0.0.0.0:2381\n");
+    let refusal = World::with(&open).refusal();
+    assert!(refusal.contains("kvstore.cluster.insecure: true"), "{refusal}");
+
+    World::with(&format!("{open}kvstore.cluster.insecure: true\n")).load();
+    World::with(&format!("{secured}kvstore.etcd.metrics-address: 127.0.0.1:2381\n")).load();
 }
 
 #[test]

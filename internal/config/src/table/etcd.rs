@@ -30,7 +30,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.etcd.metrics-address",
         "",
-        "additional address for etcd's /metrics and health endpoints, without TLS or credentials; replaces etcd's --listen-metrics-urls",
+        "additional address for etcd's /metrics and health endpoints, without TLS or credentials; needs kvstore.cluster.insecure unless it is loopback; replaces etcd's --listen-metrics-urls",
         Kind::Text("IP:PORT, such as 127.0.0.1:2381, or nothing", is_socket_address, |s, v| {
             s.etcd_metrics_address = v.parse().ok();
         }),

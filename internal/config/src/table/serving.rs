@@ -68,7 +68,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cors.hosts",
         "",
-        "additional host names that browsers may use to reach a node that listens on loopback",
+        "additional host names that browsers may use to reach a node without TLS",
         Kind::List("a host name without port", value::host, |s, v| s.base.cors.hosts = v),
     ),
     key(

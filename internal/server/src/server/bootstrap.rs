@@ -159,23 +159,16 @@ fn endpoint(key: &str, address: &str) -> Result<Endpoint, Error> {
 
 /// Returns why this node cannot admit other nodes, or `None` if it can.
 fn why_closed(config: &Config) -> Option<String> {
-    let cluster = &config.cluster;
     let node = &config.node.id;
     if !config.raft.enabled {
         return Some(format!(
             "node {node} is standalone, because its kvstore.raft.enabled is false"
         ));
     }
-    if config.storage.engine == Engine::Memory {
-        return Some(format!(
-            "node {node} keeps its data in memory and cannot persist Raft votes; to let other nodes join it, start it with kvstore.storage.engine: lsm"
-        ));
-    }
 
-    let is_open = !config.server.address.is_loopback() && !config.security.keeps_out();
-    (is_open && cluster.secret.is_empty() && !cluster.insecure).then(|| {
+    (config.storage.engine == Engine::Memory).then(|| {
         format!(
-            "node {node} is reachable from other machines and has no secret, so anyone could impersonate a node; start both nodes with the same kvstore.cluster.secret, or, on a network that you trust, with kvstore.cluster.insecure: true"
+            "node {node} keeps its data in memory and cannot persist Raft votes; to let other nodes join it, start it with kvstore.storage.engine: lsm"
         )
     })
 }

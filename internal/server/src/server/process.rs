@@ -127,15 +127,9 @@ pub fn run_node_with(settings: &NodeSettings, options: ProcessOptions<'_>) -> Re
     }
 
     let address = settings.base.server.address;
-    let cluster = &settings.base.cluster;
-    if cluster.insecure && cluster.secret.is_empty() {
-        logging::warn!(
-            "INSECURE CLUSTER: kvstore.cluster.insecure is true and there is no kvstore.cluster.secret: anyone who can reach {address} can impersonate a node of this cluster, and read and change all its data"
-        );
-    }
     if !address.is_loopback() && !settings.base.security.keeps_out() {
         logging::warn!(
-            "anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
+            "kvstore.cluster.insecure is true: anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
         );
     }
 
