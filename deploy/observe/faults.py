@@ -573,7 +573,7 @@ def few_files(stage: Stage) -> None:
 
 def open_address(stage: Stage) -> None:
     """Listens on all addresses, first without a secret and then with a weak one."""
-    node = stage.one(SERVER_ADDRESS="0.0.0.0")
+    node = stage.one(SERVER_ADDRESS="0.0.0.0", KVSTORE_CLUSTER_INSECURE="true")
     node.raises("no_secret")
     node.kill()
     node.start(KVSTORE_CLUSTER_SECRET="changeme").ready().clears("no_secret")

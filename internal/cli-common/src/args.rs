@@ -84,12 +84,19 @@ impl ConfigArgs {
         };
         Ok(config::load_settings(&sources)?.fitted_to_volume())
     }
+
+    /// Loads the settings for a command that only writes a data directory. Such a command opens no
+    /// port, so it needs no `kvstore.cluster.insecure` for the configured address.
+    pub fn load_offline(self) -> Result<NodeSettings> {
+        Self { address: Some("127.0.0.1".to_owned()), ..self }.load()
+    }
 }
 
 /// Options for connecting to a node.
 #[derive(clap::Args)]
 pub struct Connection {
-    /// Node address; may be repeated to fail over to the next address
+    /// Node address; may be repeated to fail over to the next address. With a security directory,
+    /// HOST:PORT uses TLS
     #[arg(
         long = "endpoint",
         env = "KVSTORE_ENDPOINTS",

@@ -36,7 +36,7 @@ pub(super) struct Recover {
 
 impl Recover {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
-        let settings = self.config.load()?;
+        let settings = self.config.load_offline()?;
         let RecoveryReport { surviving: left, old_state: old, abandons_split, warnings } =
             server::recover_cluster(&self.directories, &settings, self.accept_loss)?;
         let kept = kept_settings(&old);

@@ -168,7 +168,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cluster.insecure",
         "false",
-        "allow a cluster without a secret on a non-loopback address; use only on a trusted network",
+        "allow serving other hosts without authentication; anyone who can reach server.address then has full access, unless kvstore.security.dir requires credentials",
         Kind::Switch(|s, v| s.base.cluster.insecure = v),
     ),
     key(

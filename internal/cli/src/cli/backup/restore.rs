@@ -170,7 +170,7 @@ impl Restore {
             )));
         }
 
-        let settings = self.config.load()?;
+        let settings = self.config.load_offline()?;
         if self.count_age && !settings.base.count_downtime {
             let message = "--count-age would have no effect: kvstore.ttl.count-downtime is false";
             return Err(Error::Usage(message.to_owned()));
