@@ -59,9 +59,9 @@ impl Web {
     /// Returns the service for one connection.
     pub fn connection(
         &self,
-        on_loopback: bool,
+        is_tls: bool,
     ) -> OriginService<Cors<EventSourceRetry<AuthService<Admission<Routes>>>>> {
-        OriginService { inner: self.service.clone(), guard: Arc::clone(&self.guard), on_loopback }
+        OriginService::http(self.service.clone(), &self.guard, is_tls)
     }
 }
 

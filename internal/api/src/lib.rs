@@ -91,6 +91,7 @@ pub use self::middleware::admission::{Admission, AdmissionLayer, InFlight, SESSI
 use self::middleware::audit::Audit;
 pub use self::middleware::auth::AuthLayer;
 pub use self::middleware::client::ClientConnection;
+pub use self::middleware::cross_origin::OriginService;
 pub use self::middleware::draining::ConnectionDraining;
 pub use self::middleware::stream_slots::StreamSlots;
 pub use self::middleware::trace::TraceLayer;

@@ -219,17 +219,11 @@ async fn greet(
     protocol: &Protocol,
     shared: &Shared,
 ) -> Option<(Stream, AcceptedStream)> {
-    let on_loopback = stream.local_addr().is_ok_and(|address| is_loopback(&address));
     let Some(tls) = &shared.tls else {
-        return Some((Stream::Left(stream), AcceptedStream::open(peer, on_loopback)));
+        return Some((Stream::Left(stream), AcceptedStream::open(peer)));
     };
-    let greeting = tls.greet(stream, peer, on_loopback, protocol.http1);
+    let greeting = tls.greet(stream, peer, protocol.http1);
     shared.stopping.run_until_cancelled(greeting).await?
-}
-
-/// True for 127.0.0.0/8, including its IPv4-mapped IPv6 form, and for `::1`.
-fn is_loopback(address: &SocketAddr) -> bool {
-    address.ip().to_canonical().is_loopback()
 }
 
 /// Distributes connections to the workers round-robin. Connections over the limit are closed

@@ -12,7 +12,8 @@ use tower::layer::util::Stack;
 use tower::util::Either;
 
 use crate::api::{
-    Admission, AdmissionLayer, Api, DirectRoute, EtcdPort, InFlight, TraceLayer, Web, kv_service,
+    Admission, AdmissionLayer, Api, DirectRoute, EtcdPort, InFlight, OriginService, TraceLayer,
+    Web, kv_service,
 };
 use crate::connection::Protocol;
 use crate::listen::{Listener, Shared};
@@ -29,7 +30,7 @@ impl Listener {
         shared: &Shared,
     ) -> JoinHandle<()> {
         let service =
-            move |accepted: &AcceptedStream| traced.layer(web.connection(accepted.on_loopback));
+            move |accepted: &AcceptedStream| traced.layer(web.connection(accepted.is_tls));
         self.serve(service, protocol, shared)
     }
 
@@ -47,6 +48,7 @@ impl Listener {
         let peers = shared.lanes.service.clone();
 
         let service = grpc_service(&gate, routes, &dispatch, peers, &shared.in_flight);
+        let service = move |accepted: &AcceptedStream| OriginService::grpc(service(accepted));
         self.serve(service, protocol, shared)
     }
 
@@ -59,7 +61,7 @@ impl Listener {
         shared: &Shared,
     ) -> JoinHandle<()> {
         let service =
-            move |accepted: &AcceptedStream| traced.layer(port.connection(accepted.on_loopback));
+            move |accepted: &AcceptedStream| traced.layer(port.connection(accepted.is_tls));
         self.serve(service, protocol, shared)
     }
 }

@@ -1,9 +1,15 @@
 //! Tests browser protections: allowed origins can read responses (CORS), and other origins cannot
 //! write (CSRF).
 
-use reqwest::{Client, Method, Response};
+use std::net::Ipv4Addr;
 
-use crate::support::node::{TestNode, eventually};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use reqwest::{Client, Method, Response};
+use tokio::net::TcpStream;
+
+use crate::support::node::{TestNode, eventually, get};
 
 async fn sent(node: &TestNode, method: Method, path: &str, headers: &[(&str, &str)]) -> Response {
     let body = if method == Method::GET { "" } else { r#"{"k": "1"}"# };
@@ -81,7 +87,7 @@ async fn a_page_can_read_that_the_node_is_overloaded() {
         loop {
             // The node allows one request in flight. Occupy that slot with a request whose body
             // never ends. Retry if the cross-origin request below takes the slot first.
-            let body = futures::stream::pending::<Result<bytes::Bytes, std::io::Error>>();
+            let body = futures::stream::pending::<Result<Bytes, std::io::Error>>();
             let body = reqwest::Body::wrap_stream(body);
             let refused = Client::new().put(&url).body(body).send().await.expect("an answer");
             assert_eq!(refused.status(), 429);
@@ -95,4 +101,80 @@ async fn a_page_can_read_that_the_node_is_overloaded() {
     })
     .await;
     slow.abort();
+}
+
+/// Returns the URL of `path` at an address of this machine that is not loopback, as a published
+/// port of a container delivers its connections.
+fn published(node: &TestNode, path: &str) -> Option<String> {
+    let addresses = std::process::Command::new("hostname").arg("-I").output().ok()?.stdout;
+    let addresses = String::from_utf8(addresses).ok()?;
+    let own = addresses.split_whitespace().find(|it| it.parse::<Ipv4Addr>().is_ok())?;
+    Some(node.url(path).replace("0.0.0.0", own))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dns_rebinding_to_a_published_port_is_rejected() {
+    type Header = (&'static str, &'static str);
+    const BROWSER: Header = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
+    const FOREIGN: &str = "elsewhere.example";
+
+    let node = TestNode::with(&["server.address=0.0.0.0", "kvstore.cluster.insecure=true"]).await;
+    // On a machine without a network, only the headers are tested.
+    let path = "/api/v1/json/k";
+    let url = published(&node, path).unwrap_or_else(|| node.url(path));
+    let client = Client::builder().no_proxy().build().expect("a client");
+
+    let powershell = ("user-agent", "Mozilla/5.0 (Windows NT 10.0; en-US) PowerShell/7.4.0");
+    let cases: [(&str, &[Header], bool); 9] = [
+        (FOREIGN, &[BROWSER], false),
+        (FOREIGN, &[("origin", "http://elsewhere.example")], false),
+        // The page has replaced every header that it can.
+        (FOREIGN, &[("user-agent", "node"), ("accept-language", "*")], false),
+        ("localhost", &[BROWSER, ("origin", "http://localhost")], true),
+        ("192.0.2.1", &[BROWSER, ("accept-language", "en")], true),
+        ("kv.example", &[], true),
+        ("kv.example", &[("user-agent", "curl/8.5.0")], true),
+        ("kv.example", &[powershell], true),
+        ("kv.example", &[("accept-language", "*"), ("sec-fetch-mode", "cors")], true),
+    ];
+    for (host, headers, is_allowed) in cases {
+        for method in [Method::PUT, Method::GET, Method::DELETE] {
+            let mut request = client.request(method.clone(), &url).header("host", host);
+            for (name, value) in headers {
+                request = request.header(*name, *value);
+            }
+            let body = if method == Method::PUT { "1" } else { "" };
+
+            let status = request.body(body).send().await.expect("a response").status();
+            assert_eq!(status, if is_allowed { 200 } else { 403 }, "{method} {host} {headers:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_cannot_write_through_the_grpc_port() {
+    // A gRPC frame with a PutRequest for the key `k` and the value `1`.
+    const PUT: &[u8] = b"\0\0\0\0\x06\x0a\x01k\x12\x011";
+
+    let node = TestNode::start().await;
+    let socket = TcpStream::connect(node.grpc_url().replace("http://", "")).await;
+    let socket = TokioIo::new(socket.expect("the node listens"));
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), socket).await;
+    let (mut sender, connection) = handshake.expect("the port serves HTTP/2");
+    tokio::spawn(connection);
+
+    for (content_type, is_stored) in
+        [("text/plain", false), ("application/grpc, text/plain", false), ("application/grpc", true)]
+    {
+        let request = http::Request::post(node.grpc_url() + "/kvstore.v1.KvService/Put")
+            .header("origin", "https://elsewhere.example")
+            .header("content-type", content_type)
+            .body(Full::new(Bytes::from_static(PUT)))
+            .expect("a valid request");
+        let response = sender.send_request(request).await.expect("a response");
+        assert_eq!(response.status(), if is_stored { 200 } else { 403 }, "{content_type}");
+
+        let stored = node.client().await.get(get("k")).await;
+        assert_eq!(stored.is_ok(), is_stored, "{content_type}");
+    }
 }

@@ -67,8 +67,8 @@ impl EtcdPort {
     }
 
     /// Returns the service for one connection.
-    pub fn connection(&self, on_loopback: bool) -> OriginService<Gateway<GrpcStack>> {
-        self.0.connection(on_loopback)
+    pub fn connection(&self, is_tls: bool) -> OriginService<Gateway<GrpcStack>> {
+        self.0.connection(is_tls)
     }
 }
 

@@ -1,16 +1,16 @@
 //! Protection against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A web page can send simple requests to any address without a preflight, and a node on loopback
-//! accepts requests from any local user. This layer therefore rejects a state-changing request if
-//! the browser marks it as cross-origin, using the same rule as Go's `CrossOriginProtection`.
+//! A web page can send simple requests, without a preflight, to any address that its browser can
+//! reach. This layer therefore rejects a state-changing request if the browser marks it as
+//! cross-origin, using the same rule as Go's `CrossOriginProtection`.
 //!
-//! With DNS rebinding, a site points its own name at 127.0.0.1, so that the browser treats the page
-//! and the node as the same origin. On loopback, browsers must therefore use a host name that no
-//! other site can own.
+//! With DNS rebinding, a site points its own name at the node's address, so that the browser treats
+//! the page and the node as the same origin. Without TLS, browsers must therefore use a host name
+//! that no other site can own. That holds on every address, because a node cannot see that a
+//! published port or a proxy forwards to it from loopback. With TLS, the browser itself checks the
+//! name against the node's certificate.
 //!
-//! Other clients are not affected, because only browsers send `Origin`, `Sec-Fetch-Site` or a
-//! Mozilla user agent. Some browsers let a page forge the user agent. Such a page could read with
-//! GET, but still could not change anything.
+//! Other clients may use any host name; see [`is_browser`].
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 
 use futures::future::Either;
 use http::uri::Authority;
-use http::{HeaderName, Request, Response, header};
+use http::{HeaderMap, HeaderName, Request, Response, header};
 use tonic::body::Body;
 use tower::Service;
 
@@ -29,6 +29,10 @@ use crate::error::{Error, Reason, Result};
 use crate::rest;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+
+/// Domains that are reserved for private use, so that the public DNS cannot resolve names in them.
+const PRIVATE_DOMAINS: [&str; 3] = [".localhost", ".internal", ".cluster.local"];
 
 /// The origins that may use a node, and the host names by which browsers may reach it.
 #[derive(Debug)]
@@ -39,7 +43,7 @@ pub(crate) struct OriginPolicy {
 }
 
 impl OriginPolicy {
-    /// Allows the origins in `cors.origins`. On loopback, browsers may also use the host names
+    /// Allows the origins in `cors.origins`. Without TLS, browsers may also use the host names
     /// `host` and `cors.hosts`.
     pub(crate) fn new(cors: &Cors, host: &str) -> Self {
         let all = cors.origins.iter().any(|origin| origin == "*");
@@ -47,7 +51,7 @@ impl OriginPolicy {
         Self { origins: (!all).then(|| cors.origins.clone()), hosts }
     }
 
-    fn check<B>(&self, request: &Request<B>, on_loopback: bool) -> Result<()> {
+    fn check<B>(&self, request: &Request<B>, is_tls: bool) -> Result<()> {
         let Some(origins) = &self.origins else { return Ok(()) };
         let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
         let (origin, site) = (text(header::ORIGIN), text(FETCH_SITE));
@@ -57,12 +61,7 @@ impl OriginPolicy {
 
         let host = request.uri().authority().map(Authority::as_str).or_else(|| text(header::HOST));
         let host = host.unwrap_or_default();
-        if on_loopback
-            && (origin.is_some()
-                || site.is_some()
-                || text(header::USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/")))
-            && !self.is_own(host)
-        {
+        if !is_tls && is_browser(request.headers()) && !self.is_own(host) {
             let message = format!(
                 "the browser requested the host {host:?}, which is not a known name of this node; add it to kvstore.cors.hosts"
             );
@@ -98,17 +97,73 @@ impl OriginPolicy {
         let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
         address.unwrap_or(&name).parse::<IpAddr>().is_ok()
             || !name.contains('.')
-            || name.ends_with(".localhost")
+            || PRIVATE_DOMAINS.iter().any(|domain| name.ends_with(domain))
             || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(&name))
     }
 }
 
-/// Enforces an [`OriginPolicy`] on the requests of one connection.
+/// True if a browser may have sent these headers.
+///
+/// A same-origin GET without TLS has neither `Origin` nor `Sec-Fetch-Site`, and some browsers let
+/// the page replace the user agent. A page cannot remove `Accept-Language`, though.
+fn is_browser(headers: &HeaderMap) -> bool {
+    // PowerShell's user agent starts like that of a browser.
+    let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+    let has_browser_agent =
+        agent.is_some_and(|agent| agent.starts_with("Mozilla/") && !agent.contains("PowerShell/"));
+
+    // Node's `fetch` sends `Accept-Language` too, with `Sec-Fetch-Mode`. A page cannot set that
+    // header, and a browser sends it only together with `Sec-Fetch-Site`.
+    let has_browser_language =
+        headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key(FETCH_MODE);
+
+    has_browser_agent
+        || has_browser_language
+        || headers.contains_key(header::ORIGIN)
+        || headers.contains_key(FETCH_SITE)
+}
+
+/// Rejects the requests that a page can send to the gRPC port over TLS, where the browser would add
+/// its client certificate. gRPC's content type needs a preflight, which this port never allows, so a
+/// request with that type and an `Origin` comes from a gRPC-Web proxy.
+fn check_grpc(headers: &HeaderMap) -> Result<()> {
+    if !headers.contains_key(header::ORIGIN) || is_grpc(headers) {
+        return Ok(());
+    }
+
+    let message = "browsers cannot use the gRPC port; send gRPC-Web or REST to the HTTP port";
+    Err(Error::new(Reason::CrossOrigin, message))
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    // Browsers use the last type of a list, so `application/grpc, text/plain` is not gRPC.
+    content_type.is_some_and(|text| text.starts_with("application/grpc") && !text.contains(','))
+}
+
+/// Guards the requests of one connection.
 #[derive(Clone)]
 pub struct OriginService<S> {
-    pub(crate) inner: S,
-    pub(crate) guard: Arc<OriginPolicy>,
-    pub(crate) on_loopback: bool,
+    inner: S,
+    port: Port,
+}
+
+#[derive(Clone)]
+enum Port {
+    Http { policy: Arc<OriginPolicy>, is_tls: bool },
+    Grpc,
+}
+
+impl<S> OriginService<S> {
+    /// Enforces `policy` on a connection to a port that browsers may use.
+    pub(crate) fn http(inner: S, policy: &Arc<OriginPolicy>, is_tls: bool) -> Self {
+        Self { inner, port: Port::Http { policy: Arc::clone(policy), is_tls } }
+    }
+
+    /// Rejects browsers on a connection to the gRPC port.
+    pub const fn grpc(inner: S) -> Self {
+        Self { inner, port: Port::Grpc }
+    }
 }
 
 impl<S, B> Service<Request<B>> for OriginService<S>
@@ -124,7 +179,11 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        match self.guard.check(&request, self.on_loopback) {
+        let checked = match &self.port {
+            Port::Http { policy, is_tls } => policy.check(&request, *is_tls),
+            Port::Grpc => check_grpc(request.headers()),
+        };
+        match checked {
             Ok(()) => Either::Left(self.inner.call(request)),
             Err(error) => Either::Right(ready(Ok(rejection(&request, &error)))),
         }
@@ -135,8 +194,7 @@ where
 /// error in headers.
 fn rejection<B>(request: &Request<B>, error: &Error) -> Response<Body> {
     let mut response = rest::error_response(error).map(Body::new);
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+    if is_grpc(request.headers()) {
         // If the message cannot be encoded, the HTTP status still rejects the call.
         let _ = crate::status::to_tonic(error).add_header(response.headers_mut());
     }
@@ -161,7 +219,7 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        guard.check(&request.body(()).expect("legal"), true).is_ok()
+        guard.check(&request.body(()).expect("legal"), false).is_ok()
     }
 
     #[test]
@@ -192,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn browsers_on_loopback_must_use_a_trusted_host_name() {
+    fn browsers_without_tls_must_use_a_trusted_host_name() {
         let guard = guard(&[]);
         let browser = [("user-agent", "Mozilla/5.0")];
         for host in [
@@ -201,6 +259,8 @@ mod tests {
             "localhost",
             "LOCALHOST.:8080",
             "kv.localhost",
+            "kv.corp.internal",
+            "kvstore.store.svc.cluster.local:8080",
             "machine:80",
             "kv.example:8080",
             "node.example",

@@ -1,7 +1,7 @@
 //! The tower middleware that requests pass through before they reach a handler.
 //!
 //! * `trace`: trace ids and spans.
-//! * `cross_origin`: CSRF and DNS rebinding protection on the HTTP port.
+//! * `cross_origin`: CSRF and DNS rebinding protection.
 //! * `event_source`: makes browsers retry a watch after a transient error.
 //! * `auth`: authentication and per-path authorization.
 //! * `audit`: the audit log of admin calls and denied requests.

@@ -95,8 +95,8 @@ impl<S: Clone> Gateway<S> {
     }
 
     /// Returns the service for one connection.
-    pub(super) fn connection(&self, on_loopback: bool) -> OriginService<Self> {
-        OriginService { inner: self.clone(), guard: Arc::clone(&self.guard), on_loopback }
+    pub(super) fn connection(&self, is_tls: bool) -> OriginService<Self> {
+        OriginService::http(self.clone(), &self.guard, is_tls)
     }
 }
 
