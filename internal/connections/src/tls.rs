@@ -105,8 +105,7 @@ pub(super) type Stream = Either<TcpStream, Box<Revocable<TlsStream<TcpStream>>>>
 /// Information about an accepted connection.
 #[derive(Debug, Clone)]
 pub(super) struct AcceptedStream {
-    /// True if the connection arrived on a loopback address.
-    pub(super) on_loopback: bool,
+    pub(super) is_tls: bool,
     pub(super) connection: Arc<Connection>,
     pub(super) kind: Kind,
     /// `None` if the remote end has no certificate and needs none.
@@ -194,7 +193,7 @@ impl Gauges {
 
 impl AcceptedStream {
     /// A connection to a node without security.
-    pub(super) fn open(address: SocketAddr, on_loopback: bool) -> Self {
+    pub(super) fn open(address: SocketAddr) -> Self {
         let connection = Connection {
             address,
             is_guarded: false,
@@ -203,7 +202,7 @@ impl AcceptedStream {
             last_token: LastToken::default(),
         };
         Self {
-            on_loopback,
+            is_tls: false,
             connection: Arc::new(connection),
             kind: Kind::Anybody,
             certificate: None,
@@ -310,10 +309,9 @@ impl Tls {
         &self,
         stream: TcpStream,
         address: SocketAddr,
-        on_loopback: bool,
         http1: bool,
     ) -> Option<(Stream, AcceptedStream)> {
-        let greeted = timeout(HANDSHAKE_MAX, self.shake(stream, address, on_loopback, http1)).await;
+        let greeted = timeout(HANDSHAKE_MAX, self.shake(stream, address, http1)).await;
         match greeted {
             Ok(Ok(arrived)) => arrived,
             Ok(Err(error)) => {
@@ -331,7 +329,6 @@ impl Tls {
         &self,
         mut stream: TcpStream,
         address: SocketAddr,
-        on_loopback: bool,
         http1: bool,
     ) -> io::Result<Option<(Stream, AcceptedStream)>> {
         let mut first = [0];
@@ -348,7 +345,7 @@ impl Tls {
             let kind = if is_required { Kind::Caller } else { Kind::Anybody };
             let connection = self.connection(address, None, None);
             let certificate = self.requires_certificates.then_some(ClientCertificate::Missing);
-            let arrived = AcceptedStream { on_loopback, connection, kind, certificate };
+            let arrived = AcceptedStream { is_tls: false, connection, kind, certificate };
             return Ok(Some((Either::Left(stream), arrived)));
         }
 
@@ -371,9 +368,7 @@ impl Tls {
             }
         };
 
-        let arrived = self
-            .identify(stream.get_ref().1, &verifier, address, on_loopback)
-            .inspect_err(record)?;
+        let arrived = self.identify(stream.get_ref().1, &verifier, address).inspect_err(record)?;
         Ok(Some((Either::Right(Box::new(trust.guard(stream))), arrived)))
     }
 
@@ -394,7 +389,6 @@ impl Tls {
         session: &ServerConnection,
         verifier: &ClientVerifier,
         address: SocketAddr,
-        on_loopback: bool,
     ) -> io::Result<AcceptedStream> {
         let is_peer = session.alpn_protocol() == Some(PEER_PROTOCOL);
         let channel = channel_key(session);
@@ -430,7 +424,7 @@ impl Tls {
             }
             None => (self.requires_certificates && !is_peer).then_some(ClientCertificate::Missing),
         };
-        Ok(AcceptedStream { on_loopback, connection, kind, certificate })
+        Ok(AcceptedStream { is_tls: true, connection, kind, certificate })
     }
 
     /// Keeps the files and the issuer's keys up to date, until `stopping` is cancelled.

@@ -95,7 +95,7 @@ async fn removing_a_ca_closes_peer_connections_in_both_directions() {
         let (watch, client) = (TrustWatch::new(&from.security), from.security.peer_client());
         let accept = async {
             let (stream, address) = listener.accept().await.expect("accepted");
-            Box::pin(to.greet(stream, address, true, false)).await.expect("trusted").0
+            Box::pin(to.greet(stream, address, false)).await.expect("trusted").0
         };
         let (dialed, accepted) = tokio::join!(connect_secured(&endpoint, &client), accept);
         (Box::new(watch.guard(*dialed.expect("trusted"))), accepted)

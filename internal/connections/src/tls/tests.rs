@@ -130,7 +130,7 @@ async fn remote_plaintext_client_gets_a_tls_required_error() {
             ours.read_to_end(&mut answer).await.expect("it ends in order");
             drop(ours);
         };
-        let (greeted, ()) = tokio::join!(tls.greet(theirs, elsewhere, false, true), read);
+        let (greeted, ()) = tokio::join!(tls.greet(theirs, elsewhere, true), read);
         assert!(greeted.is_none());
         let answer = String::from_utf8_lossy(&answer);
         assert!(answer.contains("this port speaks TLS; begin with https://"), "{answer}");
@@ -138,7 +138,7 @@ async fn remote_plaintext_client_gets_a_tls_required_error() {
         let (mut ours, theirs) = pair().await;
         ours.write_all(said.as_bytes()).await.expect("sent");
         let here = theirs.peer_addr().expect("connected");
-        let (_, arrived) = tls.greet(theirs, here, true, true).await.expect("this machine");
+        let (_, arrived) = tls.greet(theirs, here, true).await.expect("this machine");
         assert!(arrived.connection.is_guarded && arrived.connection.channel.is_none());
         assert!(matches!(arrived.kind, Kind::Caller));
     }
@@ -154,7 +154,7 @@ async fn silent_handshake_ends_after_ten_seconds() {
         ours.write_all(said).await.expect("sent");
         let begun = Instant::now();
         let here = theirs.peer_addr().expect("connected");
-        assert!(tls.greet(theirs, here, true, true).await.is_none());
+        assert!(tls.greet(theirs, here, true).await.is_none());
         assert_eq!(begun.elapsed().as_secs(), 10, "{said:?}");
     }
 }

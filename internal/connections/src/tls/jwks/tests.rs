@@ -89,7 +89,7 @@ impl Fixture {
     }
 
     fn identify(&self, token: &str) -> Result<(), Reason> {
-        let connection = AcceptedStream::open(([127, 0, 0, 1], 1).into(), true).connection;
+        let connection = AcceptedStream::open(([127, 0, 0, 1], 1).into()).connection;
         let caller = self.fetcher.access.identify(&connection, Some(token), now());
         caller.map(drop).map_err(|error| error.reason())
     }
