@@ -115,11 +115,12 @@ func TestEndpointsComeFromTheConfigurationTheEnvironmentOrTheDefault(t *testing.
 		secured     bool
 		want        []string
 	}{
-		{nil, "", false, []string{"http://127.0.0.1:9090"}},
+		{nil, "", false, []string{"127.0.0.1:9090"}},
 		{nil, "", true, []string{"https://127.0.0.1:9090"}},
 		{nil, " http://a:1 , b:2", false, []string{"http://a:1", "b:2"}},
 		{nil, "a:1,,b:2", false, []string{"a:1", "", "b:2"}},
-		{[]string{"c:3"}, "a:1", true, []string{"c:3"}},
+		{nil, "http://a:1, b:2", true, []string{"http://a:1", "https://b:2"}},
+		{[]string{"c:3"}, "a:1", true, []string{"https://c:3"}},
 	} {
 		t.Setenv("KVSTORE_ENDPOINTS", c.environment)
 		if got := endpointsOf(Config{Endpoints: c.given}, c.secured); !reflect.DeepEqual(got, c.want) {

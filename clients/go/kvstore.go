@@ -11,12 +11,14 @@
 package kvstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -48,9 +50,9 @@ const (
 
 // Config configures a Client. The zero value is valid.
 type Config struct {
-	// Endpoints are tried in turn. Each is "http://host:port", "host:port", or "https://host:port" for TLS. The
-	// default is the comma-separated environment variable KVSTORE_ENDPOINTS, or else http://127.0.0.1:9090
-	// (https://127.0.0.1:9090 with a security directory).
+	// Endpoints are tried in turn. Each is "http://host:port", "https://host:port" for TLS, or "host:port", which
+	// uses TLS if there is a security directory. The default is the comma-separated environment variable
+	// KVSTORE_ENDPOINTS, or else 127.0.0.1:9090.
 	Endpoints []string
 	// Security is the directory that contains "ca.crt" and the client's credential: either "token", or "tls.crt"
 	// and "tls.key". The default is the environment variable KVSTORE_SECURITY_DIR, if set.
@@ -137,12 +139,11 @@ func New(config Config) (*Client, error) {
 	}
 	addresses := endpointsOf(config, client.security != nil)
 	for _, address := range addresses {
-		if client.security.currentToken() != "" && !isPrivate(address) {
+		if client.security != nil && !isPrivate(address) {
 			_ = client.Close()
-			host := strings.TrimPrefix(address, plainScheme)
 			return nil, invalid(reasonInvalidEndpoint,
-				"the token in %s is not sent to http://%s, because the connection is not encrypted; use https://%s",
-				client.security.directory, host, host)
+				"the client has the security directory %s, but its requests would be sent unencrypted to %s; use https://%s",
+				client.security.directory, address, strings.TrimPrefix(address, plainScheme))
 		}
 		connection, err := dial(address, client.security, config.DialOptions)
 		if err != nil {
@@ -172,20 +173,19 @@ func (c *Client) Close() error {
 	return errors.Join(failures...)
 }
 
+// endpointsOf returns the client's endpoints. If the client is secured, those without a scheme use TLS.
 func endpointsOf(config Config, secured bool) []string {
-	if len(config.Endpoints) > 0 {
-		return config.Endpoints
-	}
-	given := os.Getenv("KVSTORE_ENDPOINTS")
-	if given == "" {
-		if secured {
-			return []string{secureScheme + defaultEndpoint}
+	endpoints := slices.Clone(config.Endpoints)
+	if len(endpoints) == 0 {
+		for _, address := range strings.Split(cmp.Or(os.Getenv("KVSTORE_ENDPOINTS"), defaultEndpoint), ",") {
+			endpoints = append(endpoints, strings.TrimSpace(address))
 		}
-		return []string{plainScheme + defaultEndpoint}
 	}
-	endpoints := strings.Split(given, ",")
+
 	for i, address := range endpoints {
-		endpoints[i] = strings.TrimSpace(address)
+		if secured && !strings.Contains(address, "://") {
+			endpoints[i] = secureScheme + address
+		}
 	}
 	return endpoints
 }

@@ -283,13 +283,13 @@ func (r *router) learned(answer *pb.GetRingResponse) []*member {
 }
 
 // open returns the node at an address, sharing an endpoint's connection if possible. It returns nil if the
-// address is invalid or the token would be sent unencrypted.
+// address is invalid or if a secured client would use plaintext to another host.
 func (r *router) open(address string) *member {
 	if known := r.members[address]; known != nil {
 		known.unused = time.Time{}
 		return known
 	}
-	if r.client.security.currentToken() != "" && !isPrivate(r.scheme+address) {
+	if r.client.security != nil && !isPrivate(r.scheme+address) {
 		return nil
 	}
 	opened := &member{}

@@ -147,7 +147,8 @@ func TestCertificateIsShownWithoutAToken(t *testing.T) {
 	server, seen := secured(t, shown, true)
 	directory := fill(t, t.TempDir(), map[string]string{"ca.crt": shown.certificate, "tls.crt": shown.certificate, "tls.key": shown.key})
 	t.Setenv("KVSTORE_SECURITY_DIR", directory)
-	config := Config{Endpoints: []string{"https://" + server.address}, WithoutRouting: true}
+	// The address has no scheme, so the security directory selects TLS.
+	config := Config{Endpoints: []string{server.address}, WithoutRouting: true}
 	if err := getOnce(t, config); err != nil || !slices.Equal(seen.all(), []string{""}) {
 		t.Errorf("%v, headers %q", err, seen.all())
 	}
@@ -167,7 +168,7 @@ func TestNewTokenIsUsedWithoutARestart(t *testing.T) {
 	server.options = []grpc.ServerOption{seen.option()}
 	server.start(t)
 	directory := fill(t, t.TempDir(), map[string]string{"token": testToken})
-	client, _ := connect(t, Config{Security: directory, WithoutRouting: true}, server)
+	client, _ := connect(t, Config{Endpoints: []string{"http://" + server.address}, Security: directory, WithoutRouting: true})
 	call := func(ctx context.Context) {
 		client.security.mutex.Lock()
 		client.security.readAt = time.Time{}
@@ -188,18 +189,22 @@ func TestNewTokenIsUsedWithoutARestart(t *testing.T) {
 	}
 }
 
-func TestTokenIsNotSentWhereOthersCanReadIt(t *testing.T) {
+func TestSecuredClientSendsNothingWhereOthersCanReadIt(t *testing.T) {
 	directory := fill(t, t.TempDir(), map[string]string{"token": testToken})
-	_, err := New(Config{Endpoints: []string{"kv.invalid:1"}, Security: directory})
-	mustBe(t, err, ErrInvalidArgument)
-	if text := err.Error(); !strings.Contains(text, "use https://kv.invalid:1") || strings.Contains(text, testToken) {
-		t.Error(err)
+	withoutToken := fill(t, t.TempDir(), map[string]string{"ca.crt": validPair(t).certificate})
+	for _, security := range []string{directory, withoutToken} {
+		_, err := New(Config{Endpoints: []string{"http://kv.invalid:1"}, Security: security})
+		mustBe(t, err, ErrInvalidArgument)
+		if text := err.Error(); !strings.Contains(text, "use https://kv.invalid:1") || strings.Contains(text, testToken) {
+			t.Error(err)
+		}
 	}
 	// If the ring lists such a leader, the client does not connect to it.
-	client, _ := connect(t, Config{Endpoints: []string{unusedAddress(t)}, Security: directory})
+	client, _ := connect(t, Config{Endpoints: []string{"http://" + unusedAddress(t)}, Security: withoutToken})
 	if found := client.router.learned(ringOf(1, "kv.invalid:1")); len(found) != 0 {
 		t.Error("a leader would be asked without TLS")
 	}
+	client, _ = connect(t, Config{Security: directory})
 	given, _ := login{client.security, false}.GetRequestMetadata(context.Background())
 	if len(given) != 0 {
 		t.Error("the token goes over a connection that others can read")

@@ -55,7 +55,7 @@ def test_headers_go_with_everything(open_client: Open, serve: Serve) -> None:
 
     node = serve(act)
     Cluster(node)
-    client = open_client(node, headers={"Authorization": "Bearer secret", "trace-bin": b"\xff"})
+    client = open_client(f"http://{node.endpoint}", headers={"Authorization": "Bearer secret", "trace-bin": b"\xff"})
     client.put("a", 1)
     assert [entry.key for entry in client.scan()] == ["a"]
     deadline = time.monotonic() + 5

@@ -82,20 +82,31 @@ def test_new_token_is_used_without_a_restart(
 
 def test_token_goes_to_loopback_without_tls(open_client: Open, serve: Serve, directory: Path) -> None:
     node = serve(STORED)
-    open_client(node, security=directory, route=False).put("a", 1)
+    open_client(f"http://{node.endpoint}", security=directory, route=False).put("a", 1)
     assert node.authorizations == [f"Bearer {TOKEN}"]
 
 
 @pytest.mark.parametrize("kind", CLIENTS)
-def test_token_is_not_sent_where_others_can_read_it(kind: str, directory: Path) -> None:
-    with pytest.raises(ValueError, match=r"the connection is not encrypted; use https://kv\.invalid:1$") as refused:
-        CLIENTS[kind](["kv.invalid:1"], security=directory)
-    assert TOKEN not in str(refused.value)
+def test_secured_client_sends_nothing_where_others_can_read_it(kind: str, directory: Path, tmp_path: Path) -> None:
+    (tmp_path / "ca-only").mkdir()
+    without_token = fill(tmp_path / "ca-only", {"ca.crt": PEM})
+    for options in ({"security": directory}, {"security": without_token}, {"root_certificates": PEM}):
+        with pytest.raises(ValueError, match=r"unencrypted .*; use https://kv\.invalid:1$") as refused:
+            CLIENTS[kind](["https://kv.invalid:2", "http://kv.invalid:1"], **options)
+        assert TOKEN not in str(refused.value)
+
+
+def test_address_without_a_scheme_uses_tls_with_credentials(open_client: Open, serve: Serve, directory: Path) -> None:
+    node = secured(serve)
+    address = node.endpoint.removeprefix("https://")
+    assert open_client(address, security=directory, route=False).put("a", 1) == 7
+    assert open_client(address, root_certificates=PEM, route=False).put("a", 1) == 7
+    assert router(address, headers=(("authorization", "Bearer own"),))._addresses == [(address, True)]
 
 
 def test_leader_that_others_can_listen_to_is_not_used(directory: Path) -> None:
     told = Ring(ring(1, ["kv.invalid:1", "127.0.0.1:1"]))
-    assert list(router("127.0.0.1:2", security=Security(directory))._learned(told)[0]) == ["127.0.0.1:1"]
+    assert list(router("http://127.0.0.1:2", security=Security(directory))._learned(told)[0]) == ["127.0.0.1:1"]
     assert len(router("https://127.0.0.1:2", security=Security(directory))._learned(told)[0]) == 2
 
 

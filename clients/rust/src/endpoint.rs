@@ -1,18 +1,26 @@
 //! Parsing and formatting of node addresses.
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
 use tokio::net::TcpStream;
 
-/// The address of a node: `host:port` or `http://host:port`, or `https://host:port` for TLS.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+/// The address of a node: `http://host:port`, `https://host:port` for TLS, or `host:port`, which
+/// uses TLS if the client has a security directory or a token.
+#[derive(Debug, Clone)]
 pub struct Endpoint {
     host: String,
     port: u16,
-    is_secure: bool,
+    scheme: Option<Scheme>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scheme {
+    Http,
+    Https,
 }
 
 impl Endpoint {
@@ -27,7 +35,7 @@ impl Endpoint {
 
     /// Returns `http://host:port` or `https://host:port`.
     pub fn url(&self) -> String {
-        let scheme = if self.is_secure { "https" } else { "http" };
+        let scheme = if self.is_secure() { "https" } else { "http" };
         format!("{scheme}://{self}")
     }
 
@@ -38,7 +46,7 @@ impl Endpoint {
 
     /// True if the endpoint uses TLS.
     pub const fn is_secure(&self) -> bool {
-        self.is_secure
+        matches!(self.scheme, Some(Scheme::Https))
     }
 
     /// True if the host is a loopback address or `localhost`.
@@ -50,7 +58,43 @@ impl Endpoint {
     /// Returns the same address with TLS enabled.
     #[must_use]
     pub fn secured(self) -> Self {
-        Self { is_secure: true, ..self }
+        Self { scheme: Some(Scheme::Https), ..self }
+    }
+
+    /// Returns the same address with TLS enabled, unless it was written with `http://`.
+    #[must_use]
+    pub fn secured_by_default(self) -> Self {
+        Self { scheme: self.scheme.or(Some(Scheme::Https)), ..self }
+    }
+
+    /// Returns the same address with the scheme of `other`, or without one if `other` has none.
+    #[must_use]
+    pub fn with_scheme_of(self, other: &Self) -> Self {
+        Self { scheme: other.scheme, ..self }
+    }
+
+    /// True if traffic to the endpoint is safe from eavesdropping: it uses TLS or loopback.
+    pub fn is_private(&self) -> bool {
+        self.is_secure() || self.is_loopback()
+    }
+
+    /// What identifies a connection, for which `host:port` equals `http://host:port`.
+    fn identity(&self) -> (&str, u16, bool) {
+        (&self.host, self.port, self.is_secure())
+    }
+}
+
+impl PartialEq for Endpoint {
+    fn eq(&self, other: &Self) -> bool {
+        self.identity() == other.identity()
+    }
+}
+
+impl Eq for Endpoint {}
+
+impl Hash for Endpoint {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.identity().hash(state);
     }
 }
 
@@ -67,10 +111,14 @@ impl FromStr for Endpoint {
         if text.contains(|c: char| c.is_whitespace() || c == ';') {
             return refuse("multiple addresses must be separated by commas");
         }
-        let (is_secure, authority) = match text.split_once("://") {
-            None => (false, text),
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
+        let (scheme, authority) = match text.split_once("://") {
+            None => (None, text),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => {
+                (Some(Scheme::Http), rest)
+            }
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => {
+                (Some(Scheme::Https), rest)
+            }
             Some((scheme, _)) => return refuse(&format!("{scheme}:// is not supported")),
         };
         let authority = authority.strip_suffix('/').unwrap_or(authority);
@@ -96,7 +144,7 @@ impl FromStr for Endpoint {
             return refuse("the host is missing");
         }
         match port.parse() {
-            Ok(port) if port > 0 => Ok(Self { host: host.to_owned(), port, is_secure }),
+            Ok(port) if port > 0 => Ok(Self { host: host.to_owned(), port, scheme }),
             _ => refuse("the port is not a number from 1 to 65535"),
         }
     }

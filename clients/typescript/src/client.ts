@@ -51,7 +51,7 @@ export interface ClientOptions {
   /**
    * `http://host:port`, `https://host:port` or `host:port`; a URL may omit the port. Defaults to `KVSTORE_ENDPOINTS`
    * (comma-separated), or else `http://127.0.0.1:9090` (`https://127.0.0.1:9090` with a security directory). In
-   * browsers, defaults to the page's origin.
+   * browsers, defaults to the page's origin. `host:port` uses TLS if there is a security directory or a token.
    */
   endpoints?: string | readonly string[] | undefined;
   /**
@@ -216,12 +216,14 @@ export abstract class BaseClient {
     token?: Token,
   ) {
     const given = options.endpoints ?? endpoints;
-    const list = (typeof given === "string" ? given.split(",") : given).map(endpointUrl);
+    // A security directory supplies a `token` function too, even if it has only certificates.
+    const scheme = token === undefined ? "http" : "https";
+    const list = (typeof given === "string" ? given.split(",") : given).map((endpoint) => endpointUrl(endpoint, scheme));
     if (list.length === 0) {
       throw invalid("INVALID_ENDPOINT", "endpoints is empty; at least one is needed");
     }
     if (token !== undefined) {
-      checkPrivate(token, list);
+      checkPrivate(list);
     }
     const open = options.connect ?? (options.pipelining === false ? connect : (endpoint: string) => pipelined(connect(endpoint)));
     this.#calls = new Calls(list, open, options.timeoutMs ?? TIMEOUT_MS, clock);
@@ -754,10 +756,10 @@ export abstract class BaseClient {
   }
 }
 
-function endpointUrl(endpoint: string): string {
+function endpointUrl(endpoint: string, defaultScheme: string): string {
   const text = endpoint.trim();
   try {
-    const { protocol, host, origin, href } = new URL(text.includes("://") ? text : `http://${text}`);
+    const { protocol, host, origin, href } = new URL(text.includes("://") ? text : `${defaultScheme}://${text}`);
     // An endpoint may not have a path or user name. Note that `URL` drops the port if it is the scheme's default.
     if (/^https?:$/.test(protocol) && href === `${origin}/` && (text.includes("://") || /:\d+\/?$/.test(text))) {
       return `${protocol}//${host}`;

@@ -13,18 +13,17 @@ export function isPrivate(url: string): boolean {
   return protocol === "https:" || hostname === "localhost" || hostname === "[::1]" || /^127(\.\d+){3}$/.test(hostname);
 }
 
-/** True if there is no token, or if the token can be sent to the URL safely. */
+/** True if the client has neither a token nor a security directory, or if the URL is private. */
 export function mayGo(token: Token | undefined, url: string): boolean {
-  return isPrivate(url) || token?.() === undefined;
+  return token === undefined || isPrivate(url);
 }
 
-/** Rejects endpoints to which the token would be sent unencrypted. */
-export function checkPrivate(token: Token, urls: readonly string[]): void {
-  const open = urls.find((url) => !mayGo(token, url));
+/** Rejects endpoints to which requests would cross the network in plaintext. */
+export function checkPrivate(urls: readonly string[]): void {
+  const open = urls.find((url) => !isPrivate(url));
   if (open !== undefined) {
-    const why = "because the connection is not encrypted";
-    const instead = open.replace("http:", "https:");
-    throw invalid("INVALID_ENDPOINT", `the token is not sent to ${open}, ${why}; use ${instead}`);
+    const why = `the client has a security directory or a token, but its requests would be sent unencrypted to ${open}`;
+    throw invalid("INVALID_ENDPOINT", `${why}; use ${open.replace("http:", "https:")}`);
   }
 }
 

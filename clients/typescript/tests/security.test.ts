@@ -136,15 +136,16 @@ test("new token is used without a restart", async (t) => {
   assert.equal(security.token(), "kvt_new");
 });
 
-test("token is not sent where others can read it", (t) => {
+test("secured client sends nothing where others can read it", (t) => {
   const security = directory(t, { token: TOKEN });
   for (const open of [
-    () => new Client({ endpoints: "kv.invalid:1", security }),
-    () => new Client({ endpoints: "kv.invalid:1", token: TOKEN }),
-    () => new BrowserClient({ endpoints: "kv.invalid:1", token: TOKEN }),
+    () => new Client({ endpoints: "http://kv.invalid:1", security }),
+    () => new Client({ endpoints: "http://kv.invalid:1", security: directory(t, { "ca.crt": VALID }) }),
+    () => new Client({ endpoints: "http://kv.invalid:1", token: TOKEN }),
+    () => new BrowserClient({ endpoints: "http://kv.invalid:1", token: TOKEN }),
   ]) {
     assert.throws(open, ({ kind, message }: KvError) => {
-      assert.match(message, /the connection is not encrypted; use https:\/\/kv\.invalid:1$/);
+      assert.match(message, /unencrypted .*; use https:\/\/kv\.invalid:1$/);
       return kind === "invalid-argument" && !message.includes(TOKEN);
     });
   }
@@ -160,7 +161,17 @@ test("token is not sent where others can read it", (t) => {
   }
   // The ring may name such a leader, too.
   assert.equal(mayGo(() => TOKEN, "http://kv.invalid:1"), false);
-  assert.equal(mayGo(() => undefined, "http://kv.invalid:1"), true);
+  assert.equal(mayGo(() => undefined, "http://kv.invalid:1"), false);
+  assert.equal(mayGo(undefined, "http://kv.invalid:1"), true);
+});
+
+test("address without a scheme uses TLS with a security directory", async (t) => {
+  const [server, seen] = await node(true, "grpc");
+  await using _ = server;
+  const security = directory(t, { "ca.crt": VALID, token: TOKEN });
+  using client = new Client({ endpoints: server.url.replace("https://", ""), security, routing: false });
+  await client.get("a");
+  assert.deepEqual(seen, [`Bearer ${TOKEN}`]);
 });
 
 test("browser client sends its token, and reads no directory", async () => {

@@ -45,7 +45,7 @@ pub struct Args {
     /// Enable TLS on the `--self` server, and compare TLS with plaintext in alternating rounds.
     #[arg(long, requires = "own_server", conflicts_with = "echo")]
     pub secure: bool,
-    /// Directory with your certificate or token, for `https://` endpoints.
+    /// Directory with your certificate or token. An address without a scheme then uses TLS.
     #[arg(long, env = "KVSTORE_SECURITY_DIR", value_name = "DIR", value_parser = security)]
     pub security: Option<CallerSecurity>,
     /// Override a setting of the `--self` server; may be repeated.
@@ -236,6 +236,20 @@ pub(super) struct Plan {
 }
 
 impl Args {
+    /// Enables TLS for the `endpoints` without a scheme if there is a security directory.
+    fn resolve(&self, endpoints: &[Endpoint]) -> Result<Vec<Endpoint>, Error> {
+        let Some(security) = self.security.as_ref().filter(|_| !self.own_server) else {
+            return Ok(endpoints.to_vec());
+        };
+
+        let resolve = |endpoint: &Endpoint| {
+            let endpoint = security.resolve(endpoint.clone());
+            security.check_private(&endpoint).map_err(Error::Usage)?;
+            Ok(endpoint)
+        };
+        endpoints.iter().map(resolve).collect()
+    }
+
     /// Validates the arguments and returns the plan.
     pub(super) fn plan(&self) -> Result<Plan, Error> {
         within("--keys", self.keys, 1, 1_000_000_000_000)?;
@@ -266,6 +280,11 @@ impl Args {
             let message = "--secure is only supported over --transport unary or session";
             return Err(Error::Usage(message.to_owned()));
         }
+        let (grpc, http) = (self.resolve(&self.endpoint)?, self.resolve(&self.http_endpoint)?);
+        if rest && http.iter().any(Endpoint::is_secure) {
+            let message = "--transport rest does not support TLS; use --transport unary or session";
+            return Err(Error::Usage(message.to_owned()));
+        }
         let connections = if rest { self.in_flight } else { self.connections };
         within("--connections", connections, 1, CONNECTIONS_MAX)?;
         if connections > self.in_flight {
@@ -281,10 +300,7 @@ impl Args {
             )));
         }
         Ok(Plan {
-            addresses: ServerAddresses {
-                grpc: self.endpoint.clone(),
-                http: self.http_endpoint.clone(),
-            },
+            addresses: ServerAddresses { grpc, http },
             own_server: self.own_server.then(|| self.set.clone()),
             transport: self.transport,
             workload: self.workload,

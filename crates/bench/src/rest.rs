@@ -76,10 +76,7 @@ impl<'a> Rest<'a> {
     pub(super) async fn new(endpoints: &[Endpoint], messages: &'a Messages) -> Result<Self, Error> {
         let mut idle = Vec::with_capacity(endpoints.len());
         for endpoint in endpoints {
-            if endpoint.is_secure() {
-                let message = "--transport rest does not support TLS";
-                return Err(Error::Usage(message.to_owned()));
-            }
+            assert!(!endpoint.is_secure(), "the plan rejects TLS for REST");
             let failed = |error: &dyn std::fmt::Display| {
                 Error::Server(format!(
                     "cannot connect to {}: {error}; {}",

@@ -16,6 +16,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
+use tokio::net::TcpListener;
 
 use crate::harness::ports::free_ports;
 use crate::support::node::{TestNode, WAIT_TIMEOUT, eventually, get, put};
@@ -131,6 +132,85 @@ async fn programs_reach_both_ports_over_tls() {
     assert_eq!(String::from_utf8_lossy(&read.stdout).trim(), "1", "{read:?}");
     let shown = run(Some(&admin), &["cert", "show"]);
     assert!(String::from_utf8_lossy(&shown.stdout).contains("URI:kvstore:user:admin"), "{shown:?}");
+}
+
+#[test]
+fn serving_other_hosts_needs_authentication_or_insecure() {
+    let place = certificates(&["node1"]);
+    let secured = format!("kvstore.security.dir={}", place.path().join("node1").display());
+    let start = |settings: &[&str]| {
+        let data = tempfile::tempdir().expect("a directory");
+        let settings = [&["server.address=0.0.0.0"], settings].concat();
+        Program::try_start(data.path(), &settings).map(Program::stop)
+    };
+
+    for settings in [
+        &[][..],
+        &["kvstore.cluster.secret=a-secret-for-peers-only"],
+        &["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"],
+        &[&secured, "kvstore.security.required=false"],
+    ] {
+        let error = start(settings).expect_err("the node would be open");
+        assert!(error.contains("kvstore.cluster.insecure"), "{error}");
+    }
+
+    let log = start(&["kvstore.cluster.insecure=true"]).expect("the operator allows it");
+    assert!(log.contains("anyone who can reach"), "{log}");
+    let log = start(&[&secured]).expect("the node requires authentication");
+    assert!(!log.contains("anyone who can reach"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn address_without_a_scheme_uses_tls_with_a_security_directory() {
+    let place = certificates(&["n1"]);
+    let directory = format!("kvstore.security.dir={}", place.path().join("n1").display());
+    let node = TestNode::with(&[&directory]).await;
+    let address = node.grpc_url().replace("http://", "");
+
+    // The credential is a client certificate, so these calls succeed only over TLS.
+    let admin = place.path().join("admin");
+    for command in ["put a 1", "doctor -o json", "bench --duration 100ms --warmup 0s --keys 10"] {
+        let words: Vec<&str> = command.split(' ').chain(["--endpoint", &address]).collect();
+        let output = run(Some(&admin), &words);
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        // `doctor` also fails for findings about this machine.
+        let is_diagnosed = stdout.contains("findings")
+            && !["LOGIN_REQUIRED", "unreachable"].iter().any(|word| stdout.contains(word));
+        assert!(output.status.success() || is_diagnosed, "{command}: {output:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn credentials_never_accompany_plaintext_to_another_host() {
+    let place = certificates(&["n1"]);
+    let admin = place.path().join("admin");
+    // Linux connects 0.0.0.0 to this machine, but clients do not count it as loopback.
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = format!("0.0.0.0:{}", listener.local_addr().expect("an address").port());
+    let first_connection = tokio::spawn(async move { listener.accept().await.map(drop) });
+
+    let ca = admin.join("ca.crt").display().to_string();
+    for command in [
+        format!("put a 1 --endpoint http://{address}"),
+        format!("doctor --endpoint http://{address}"),
+        format!("bench --endpoint http://{address}"),
+        format!("bench --transport rest --http-endpoint http://{address}"),
+        format!("bench --transport rest --http-endpoint {address}"),
+        format!(
+            "etcd migrate --dry-run --endpoint {address} --from https://{address},http://{address} --from-cacert {ca}"
+        ),
+    ] {
+        let output = run(Some(&admin), &command.split(' ').collect::<Vec<_>>());
+        let error = String::from_utf8_lossy(&output.stderr);
+        let is_explained = error.contains("unencrypted") || error.contains("not support TLS");
+        assert!(!output.status.success() && is_explained, "{command}: {output:?}");
+    }
+
+    assert!(!first_connection.is_finished(), "a client has connected");
+
+    let raw = client(&[&format!("http://{address}")], Some(&admin)).connects_within(Duration::ZERO);
+    let error = raw.put(put("a", "1")).await.expect_err("the connection is plaintext");
+    assert!(error.to_string().contains("unencrypted"), "{error}");
 }
 
 /// Writes keys until `stop` is signalled, and returns the number of writes. Every write must

@@ -83,6 +83,7 @@ class AsyncClient(AsyncHistoryMethods):
 
         endpoints: one or more of `host:port`, `http://host:port` or `https://host:port`. Defaults to
         KVSTORE_ENDPOINTS, or else http://127.0.0.1:9090 (https://127.0.0.1:9090 with a security directory).
+        `host:port` uses TLS if there is a security directory, `root_certificates` or an authorization header.
         timeout: the time limit in seconds for each call, including its retries.
         route: whether to send calls directly to the replicas of their shard.
         pipeline: whether concurrent small calls share messages. They never do with `interceptors`.
@@ -106,6 +107,7 @@ class AsyncClient(AsyncHistoryMethods):
             route=arguments.flag("route", route),
             headers=arguments.headers(headers),
             security=directory,
+            has_own_ca=root_certificates is not None,
         )
         self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
         self._binding = LoopBinding(self._endpoints, self._streams)

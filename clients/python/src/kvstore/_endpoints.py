@@ -12,7 +12,7 @@ from kvstore._arguments import texts
 from kvstore._fork import FORKS
 from kvstore._renewal import Renewal
 from kvstore._retry import may_be_retried
-from kvstore._security import Security, check_private, is_private
+from kvstore._security import Security, check_private
 from kvstore.errors import DeadlineExceeded, KvError
 
 #: The default endpoints, without and with a security directory.
@@ -26,8 +26,10 @@ C = TypeVar("C")
 S = TypeVar("S")
 
 
-def parse(endpoints: str | Sequence[str] | None, default: str = DEFAULT) -> list[tuple[str, bool]]:
-    """Returns each address as `host:port`, with a flag that is true for TLS."""
+def parse(
+    endpoints: str | Sequence[str] | None, default: str = DEFAULT, scheme: str = "http"
+) -> list[tuple[str, bool]]:
+    """Returns each address as `host:port`, with a flag that is true for TLS. `scheme` applies to those without one."""
     if endpoints is None:
         endpoints = os.environ.get(VARIABLE) or default
     given = (
@@ -35,11 +37,11 @@ def parse(endpoints: str | Sequence[str] | None, default: str = DEFAULT) -> list
     )
     if not given:
         raise ValueError("no endpoint was given; give at least one http://host:port")
-    return [_parse_one(endpoint) for endpoint in given]
+    return [_parse_one(endpoint, scheme) for endpoint in given]
 
 
-def _parse_one(endpoint: str) -> tuple[str, bool]:
-    parts = urlsplit(endpoint if "://" in endpoint else f"http://{endpoint}")
+def _parse_one(endpoint: str, scheme: str) -> tuple[str, bool]:
+    parts = urlsplit(endpoint if "://" in endpoint else f"{scheme}://{endpoint}")
     try:
         complete = bool(parts.hostname and parts.port and parts.path in ("", "/") and parts.scheme in ("http", "https"))
     except ValueError:  # The port is no number.
@@ -59,18 +61,23 @@ class Endpoints(Generic[C, S]):
         stub: Callable[[C], S],
         headers: Headers = (),
         security: Security | None = None,
+        *,
+        has_own_ca: bool = False,
     ) -> None:
-        self._addresses = parse(endpoints, DEFAULT if security is None else DEFAULT_SECURED)
+        #: True if no request may cross the network in plaintext.
+        self._expects_tls = security is not None or has_own_ca
+        has_own_login = "authorization" in dict(headers)
+        default = DEFAULT if security is None else DEFAULT_SECURED
+        self._addresses = parse(endpoints, default, "https" if self._expects_tls or has_own_login else "http")
+        if self._expects_tls:
+            check_private(self._addresses)
+
         #: True if some endpoint uses TLS.
         self.secure = any(secure for _, secure in self._addresses)
         self._connect, self._stub = connect, stub
         self._headers = headers
         #: Supplies the token. `None` if there is no directory, or if the caller set an authorization header.
-        self._login = None if "authorization" in dict(headers) else security
-        if self._login is not None:
-            check_private(self._login, self._addresses)
-        #: True if a token may be sent to the endpoints.
-        self._private = all(is_private(*address) for address in self._addresses)
+        self._login = None if has_own_login else security
         self._lock = threading.Lock()
         #: Channels with their stubs, by address as in `parse`.
         self._open: dict[tuple[str, bool], tuple[C, S]] = {}
@@ -87,7 +94,7 @@ class Endpoints(Generic[C, S]):
     @property
     def headers(self) -> Headers:
         """Returns the headers for every call: the caller's headers and the token."""
-        token = self._login.token() if self._login is not None and self._private else ""
+        token = self._login.token() if self._login is not None else ""
         return (*self._headers, ("authorization", f"Bearer {token}")) if token else self._headers
 
     def current(self) -> tuple[int, S]:

@@ -128,9 +128,10 @@ class Router(Endpoints[C, S]):
         route: bool,
         headers: Headers = (),
         security: Security | None = None,
+        has_own_ca: bool = False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        super().__init__(endpoints, connect, stub, headers, security)
+        super().__init__(endpoints, connect, stub, headers, security, has_own_ca=has_own_ca)
         self._clock = clock
         self._routes = route and len({secure for _, secure in self._addresses}) == 1
         #: The default TTL of locks, from the last GetRing response.
@@ -295,9 +296,8 @@ class Router(Endpoints[C, S]):
             return {each: self._at((each, self.secure)) for each in missing}, [self._open.pop(at)[0] for at in old]
 
     def _may_be_asked(self, address: str) -> bool:
-        """True if the address is known and the token, if any, would not be sent unencrypted."""
-        login = self._login is not None and self._private
-        return address != "" and (not login or is_private(address, self.secure))
+        """True if the address is known, and if a client that expects TLS may connect to it."""
+        return address != "" and (not self._expects_tls or is_private(address, self.secure))
 
     def _connected(self, address: str, health: bytes) -> None:
         """Records the health check result of the node at `address`."""

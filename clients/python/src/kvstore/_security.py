@@ -235,13 +235,13 @@ def is_private(address: str, secure: bool) -> bool:
         return host == "localhost"
 
 
-def check_private(security: Security, addresses: Sequence[tuple[str, bool]]) -> None:
-    """Rejects endpoints to which the token would be sent unencrypted."""
+def check_private(addresses: Sequence[tuple[str, bool]]) -> None:
+    """Rejects endpoints to which requests would cross the network in plaintext."""
     for address, secure in addresses:
-        if security.token() and not is_private(address, secure):
+        if not is_private(address, secure):
             raise ValueError(
-                f"the token in {security.directory} is not sent to http://{address}, because the connection is"
-                f" not encrypted; use https://{address}"
+                "the client has a security directory or root_certificates, but its requests would be sent"
+                f" unencrypted to http://{address}; use https://{address}"
             )
 
 

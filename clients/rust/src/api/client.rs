@@ -91,7 +91,8 @@ impl ClientBuilder {
     }
 
     /// Sets the nodes, as `http://host:port`, `https://host:port` or `host:port`. The default is the
-    /// comma-separated list in `KVSTORE_ENDPOINTS`, or else `127.0.0.1:9090`.
+    /// comma-separated list in `KVSTORE_ENDPOINTS`, or else `127.0.0.1:9090`. `host:port` uses TLS if
+    /// the client has a security directory or a token.
     pub fn endpoints(mut self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.endpoints = Some(endpoints.into_iter().map(Into::into).collect());
         self

@@ -155,6 +155,9 @@ impl Client {
                 "the token must consist of printable ASCII characters, without spaces",
             ));
         }
+        if security_dir.is_some() || token.is_some() {
+            endpoints = endpoints.into_iter().map(Endpoint::secured_by_default).collect();
+        }
         let (source, security) = if let Some(directory) = security_dir {
             SecuritySource::open(&directory, token).map_err(invalid)?
         } else {
@@ -166,33 +169,32 @@ impl Client {
             );
             (SecuritySource::Fixed(Some(Arc::clone(&security))), security)
         };
-        if let Some(plain) = endpoints.iter().find(|endpoint| security.withholds_token(endpoint)) {
-            return Err(invalid(format!(
-                "the token would be sent unencrypted to {}; use https://",
-                plain.url()
-            )));
+        for endpoint in &endpoints {
+            security.check_private(endpoint).map_err(invalid)?;
         }
         let client = Self::over(Shared::new(endpoints, source, routing), timeout);
         Ok(Self { pipelines: pipelining, ..client.connects_within(UNREACHABLE_MAX) })
     }
 
-    /// Authenticates with the credential in `security`. Nodes at `https://` endpoints must present
-    /// a certificate signed by one of its CAs. The result shares nothing with earlier clones.
+    /// Authenticates with the credential in `security`. Endpoints without a scheme use TLS, and their
+    /// nodes must present a certificate signed by one of its CAs. `http://` reaches only loopback.
+    /// The result shares nothing with earlier clones.
     #[must_use]
     pub fn secured(self, security: &CallerSecurity) -> Self {
-        self.with_security(SecuritySource::Fixed(Some(Arc::new(security.clone()))))
+        self.with_security(security, SecuritySource::Fixed(Some(Arc::new(security.clone()))))
     }
 
     /// Like [`Self::secured`], but also reloads the directory from which `security` was read, so
     /// that a renewed certificate or token takes effect within a second.
     #[must_use]
     pub fn secured_with_reload(self, security: &CallerSecurity) -> Self {
-        self.with_security(SecuritySource::reloading(Arc::new(security.clone())))
+        self.with_security(security, SecuritySource::reloading(Arc::new(security.clone())))
     }
 
-    fn with_security(self, security: SecuritySource) -> Self {
-        let endpoints = self.shared.peers.iter().map(|peer| peer.endpoint.clone()).collect();
-        Self { shared: Shared::new(endpoints, security, self.shared.router.is_some()), ..self }
+    fn with_security(self, security: &CallerSecurity, source: SecuritySource) -> Self {
+        let peers = self.shared.peers.iter();
+        let endpoints = peers.map(|peer| security.resolve(peer.endpoint.clone())).collect();
+        Self { shared: Shared::new(endpoints, source, self.shared.router.is_some()), ..self }
     }
 
     /// Fails calls early if no endpoint accepts a connection within the given time. Every endpoint
@@ -271,4 +273,35 @@ impl fmt::Debug for Client {
 
 fn invalid(message: impl fmt::Display) -> Failure {
     Failure::new(Code::InvalidArgument, "INVALID_ARGUMENT", message.to_string(), false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the URL to which a client with `token` connects for `endpoint`.
+    fn resolved(endpoint: &str, token: Option<&str>) -> Result<String, Failure> {
+        let client = Client::from_config(Config {
+            endpoints: vec![endpoint.parse().expect("a valid endpoint")],
+            token: token.map(str::to_owned),
+            reads_environment: false,
+            ..Config::default()
+        })?;
+        Ok(client.shared.peers[0].endpoint.url())
+    }
+
+    #[test]
+    fn credentials_select_tls_and_forbid_plaintext_to_other_hosts() {
+        for (endpoint, token, url) in [
+            ("kv.invalid:1", None, "http://kv.invalid:1"),
+            ("kv.invalid:1", Some("kvt_a"), "https://kv.invalid:1"),
+            ("127.0.0.1:1", Some("kvt_a"), "https://127.0.0.1:1"),
+            ("http://127.0.0.1:1", Some("kvt_a"), "http://127.0.0.1:1"),
+        ] {
+            assert_eq!(resolved(endpoint, token).expect(endpoint), url);
+        }
+
+        let error = resolved("http://kv.invalid:1", Some("kvt_a")).expect_err("plaintext");
+        assert!(error.to_string().contains("use https://kv.invalid:1"), "{error}");
+    }
 }

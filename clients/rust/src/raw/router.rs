@@ -151,7 +151,8 @@ impl Router {
         let scheme = if self.uses_tls { "https" } else { "http" };
         Ring::new(layout, |address| {
             let endpoint: Endpoint = format!("{scheme}://{address}").parse().ok()?;
-            if security.as_ref().is_some_and(|security| security.withholds_token(&endpoint)) {
+            if security.as_ref().is_some_and(|security| security.check_private(&endpoint).is_err())
+            {
                 return None;
             }
             let members = last.into_iter().flat_map(|ring| ring.members.values());

@@ -190,10 +190,30 @@ impl CallerSecurity {
         Ok(Self { client, loaded: None, credential: token.map(Credential::Token) })
     }
 
-    /// True if the client has a token that it must not send to `endpoint`.
-    pub(crate) fn withholds_token(&self, endpoint: &Endpoint) -> bool {
-        matches!(self.credential, Some(Credential::Token(_)))
-            && self.authorization(endpoint, None).is_none()
+    /// True if the client has a security directory or a token, and therefore expects TLS.
+    const fn expects_tls(&self) -> bool {
+        self.loaded.is_some() || self.credential.is_some()
+    }
+
+    /// Returns the endpoint as this client connects to it, which for `host:port` is with TLS.
+    pub fn resolve(&self, endpoint: Endpoint) -> Endpoint {
+        if self.expects_tls() { endpoint.secured_by_default() } else { endpoint }
+    }
+
+    /// Checks that this client may connect to a [resolved](Self::resolve) endpoint.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client expects TLS, but its requests would cross the network in plaintext.
+    pub fn check_private(&self, endpoint: &Endpoint) -> Result<(), String> {
+        if endpoint.is_private() || !self.expects_tls() {
+            return Ok(());
+        }
+
+        Err(format!(
+            "the client has a security directory or a token, but its requests would be sent unencrypted to {}; use https://{endpoint}",
+            endpoint.url()
+        ))
     }
 
     /// The contents of `ca.crt`, or `None` if the system CAs are used.
@@ -210,8 +230,7 @@ impl CallerSecurity {
     /// channel binding `channel`. Returns `None` if the client has no credential besides its
     /// certificate, or if the credential would cross the network in plaintext.
     pub fn authorization(&self, endpoint: &Endpoint, channel: Option<&[u8; 32]>) -> Option<String> {
-        let is_private = endpoint.is_secure() || endpoint.is_loopback();
-        self.credential.as_ref().filter(|_| is_private)?.authorization(channel)
+        self.credential.as_ref().filter(|_| endpoint.is_private())?.authorization(channel)
     }
 }
 
@@ -241,6 +260,10 @@ pub(crate) async fn handshake(
     endpoint: &Endpoint,
     security: Option<&CallerSecurity>,
 ) -> io::Result<ClientConnection> {
+    if let Some(security) = security {
+        security.check_private(endpoint).map_err(io::Error::other)?;
+    }
+
     let (stream, channel) = if endpoint.is_secure() {
         let client = match security {
             Some(security) => Arc::clone(&security.client),

@@ -32,7 +32,8 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
 /// Options for connecting to etcd.
 #[derive(clap::Args)]
 pub(super) struct SourceArgs {
-    /// Client URL of an etcd member; may be repeated to fail over to the next member
+    /// Client URL of an etcd member; may be repeated to fail over to the next member. With
+    /// --from-cacert or --from-user, HOST:PORT uses TLS
     #[arg(long, value_name = "URL", value_delimiter = ',', required_unless_present_any = ["give_up", "from_snapshot"])]
     from: Vec<Endpoint>,
     /// CA certificates that verify etcd; defaults to the system's
@@ -70,16 +71,28 @@ pub(super) struct Session {
 impl SourceArgs {
     /// Reads the files that the options name.
     pub(super) fn dialer(&self) -> Result<Dialer> {
-        let uses_tls = self.from.iter().any(Endpoint::is_secure);
+        let mut endpoints = self.from.clone();
+        if self.authorities.is_some() || self.user.is_some() {
+            endpoints = endpoints.into_iter().map(Endpoint::secured_by_default).collect();
+        }
+
+        let uses_tls = endpoints.iter().any(Endpoint::is_secure);
         if !uses_tls && self.authorities.is_some() {
             return Err(Error::Usage(
                 "--from-cacert would have no effect: no --from address uses TLS; write the address as https://HOST:PORT".to_owned(),
             ));
         }
+        let mut exposed = endpoints.iter().filter(|endpoint| !endpoint.is_private());
+        if let Some(endpoint) = exposed.next().filter(|_| self.authorities.is_some()) {
+            return Err(Error::Usage(format!(
+                "--from-cacert is set, but {} would be read unencrypted; use https://{endpoint}",
+                endpoint.url()
+            )));
+        }
 
         let tls = uses_tls.then(|| self.tls()).transpose()?;
         let login = self.user.as_deref().map(|user| self.login(user)).transpose()?;
-        Ok(Dialer { endpoints: self.from.clone(), tls, login })
+        Ok(Dialer { endpoints, tls, login })
     }
 
     fn tls(&self) -> Result<SourceTls> {

@@ -74,7 +74,7 @@ pub(super) fn reserve_port() -> (TcpSocket, Endpoint) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let address = socket.local_addr().expect("it is bound");
-    (socket, address.to_string().parse().expect("an endpoint"))
+    (socket, format!("http://{address}").parse().expect("an endpoint"))
 }
 
 impl FakeNode {

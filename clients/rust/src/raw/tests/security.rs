@@ -44,7 +44,7 @@ async fn new_token_applies_within_a_second_unless_it_is_invalid() {
 #[test]
 fn token_needs_tls_or_loopback() {
     for (endpoint, is_allowed) in
-        [("localhost:1", true), ("[::1]:1", true), ("kv.invalid:1", false)]
+        [("http://localhost:1", true), ("http://[::1]:1", true), ("http://kv.invalid:1", false)]
     {
         let endpoint = endpoint.parse().expect("an endpoint");
         let config = Config { token: Some("secret".to_owned()), ..config(&[&endpoint]) };

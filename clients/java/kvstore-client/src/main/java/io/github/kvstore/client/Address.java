@@ -13,6 +13,11 @@ record Address(boolean tls, String host, int port) {
       Pattern.compile("(?i)localhost|\\[::1]|127(\\.(25[0-5]|2[0-4]\\d|1?\\d?\\d)){3}");
 
   static Address parse(String endpoint) {
+    return parse(endpoint, /* tlsByDefault= */ false);
+  }
+
+  /** Parses an endpoint. {@code tlsByDefault} applies if the endpoint has no scheme. */
+  static Address parse(String endpoint, boolean tlsByDefault) {
     Matcher parts = SYNTAX.matcher(endpoint.strip());
     int port = parts.matches() ? Integer.parseInt(parts.group(3)) : 0;
     if (port < 1 || port > 65_535 || !isUriAuthority(parts.group(2) + ":" + port)) {
@@ -25,7 +30,8 @@ record Address(boolean tls, String host, int port) {
               + "\" must be host:port, http://host:port or https://host:port"
               + ", with an IP address or a host name without underscores");
     }
-    return new Address("https://".equals(parts.group(1)), parts.group(2), port);
+    boolean tls = parts.group(1) == null ? tlsByDefault : parts.group(1).equals("https://");
+    return new Address(tls, parts.group(2), port);
   }
 
   /** gRPC accepts only the host names that {@link URI} accepts, which excludes underscores. */

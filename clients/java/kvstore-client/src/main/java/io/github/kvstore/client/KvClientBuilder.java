@@ -28,7 +28,8 @@ public final class KvClientBuilder {
   /**
    * Sets the nodes' gRPC addresses, as {@code host:port}, {@code http://host:port} or {@code
    * https://host:port}. The default is the comma-separated list in {@code KVSTORE_ENDPOINTS}, or
-   * else {@code 127.0.0.1:9090}, with TLS if there is a security directory.
+   * else {@code 127.0.0.1:9090}. An address without a scheme uses TLS if there is a security
+   * directory.
    */
   public KvClientBuilder endpoints(String... endpoints) {
     return endpoints(List.of(endpoints));
@@ -130,12 +131,14 @@ public final class KvClientBuilder {
             : variable("KVSTORE_SECURITY_DIR").map(Path::of).orElse(null);
     var security = new SecurityDirectory(directory);
     List<Address> addresses =
-        endpointsOrDefault(directory != null).stream().map(Address::parse).toList();
+        endpointsOrDefault().stream().map(text -> Address.parse(text, directory != null)).toList();
     for (Address address : addresses) {
       if (!security.permits(address)) {
         throw Errors.invalid(
             "INVALID_ENDPOINT",
-            "the token would be sent unencrypted to " + address + "; use https://");
+            "the client has a security directory, but its requests would be sent unencrypted to "
+                + address
+                + "; use https://");
       }
     }
     var settings =
@@ -152,14 +155,11 @@ public final class KvClientBuilder {
     return new KvClient(new Transport(settings), /* timeoutOverride= */ null);
   }
 
-  private List<String> endpointsOrDefault(boolean tls) {
+  private List<String> endpointsOrDefault() {
     if (endpoints != null) {
       return endpoints;
     }
-    return List.of(
-        variable("KVSTORE_ENDPOINTS")
-            .orElse(tls ? "https://127.0.0.1:9090" : "127.0.0.1:9090")
-            .split(",", -1));
+    return List.of(variable("KVSTORE_ENDPOINTS").orElse("127.0.0.1:9090").split(",", -1));
   }
 
   private Optional<String> variable(String name) {

@@ -51,9 +51,9 @@ final class SecurityDirectory {
     loadCertificates();
   }
 
-  /** Returns whether the client's credential may be used at an address. */
+  /** Returns whether the client may connect to an address. With a directory, it must be private. */
   boolean permits(Address address) {
-    return address.isPrivate() || token().isEmpty();
+    return directory == null || address.isPrivate();
   }
 
   /** Returns the token, or "" if there is none. */

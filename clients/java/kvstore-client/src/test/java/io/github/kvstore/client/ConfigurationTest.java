@@ -72,11 +72,15 @@ class ConfigurationTest extends FakeNodeFixture {
   }
 
   @Test
-  void tokenRequiresTlsOrLoopback() throws IOException {
-    Files.writeString(directory.resolve("token"), "secret");
-    assertThatThrownBy(builder("127.0.0.1.invalid:1").securityDirectory(directory)::build)
-        .hasMessageContaining("unencrypted")
-        .hasMessageNotContaining("secret");
+  void securityDirectoryRequiresTlsOrLoopback() {
+    assertThatThrownBy(builder("http://127.0.0.1.invalid:1").securityDirectory(directory)::build)
+        .hasMessageContaining("unencrypted");
+  }
+
+  @Test
+  void addressWithoutSchemeUsesTlsWithSecurityDirectory() {
+    assertThat(own(builder("kv.invalid:1").securityDirectory(directory).build()))
+        .hasToString("KvClient[https://kv.invalid:1]");
   }
 
   @Test
@@ -107,7 +111,7 @@ class ConfigurationTest extends FakeNodeFixture {
         };
     Path token = Files.writeString(directory.resolve("token"), "first\n");
     FakeNode node = own(new FakeNode(service, 0, server -> server.intercept(recorder)));
-    KvClient client = own(builder(node.address()).securityDirectory(directory).build());
+    KvClient client = own(builder("http://" + node.address()).securityDirectory(directory).build());
     client.get("a");
     assertThat(seen).hasValue("Bearer first");
     Files.writeString(token, "second");
