@@ -282,11 +282,11 @@ async fn effective_options_and_unused_variables_are_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unused_security_directory_is_reported_for_a_remote_endpoint() {
+async fn security_directory_rejects_plaintext_to_a_remote_endpoint() {
     let setup = Setup::new().await;
     let variable = [("KVSTORE_SECURITY_DIR", "security/admin")];
     // The missing file ends the command before it connects.
     let remote = setup.run("batch missing.json --endpoint http://node.invalid:9090", &variable);
-    assert!(remote.err.contains("not encrypted"), "{}", remote.err);
+    assert!(remote.err.contains("unencrypted"), "{}", remote.err);
     assert_eq!(setup.run("get log/1", &variable).err, "");
 }

@@ -338,8 +338,8 @@ async fn probe_node(connection: &Connection, node: &Node) -> Result<Probe, Findi
     let endpoint = address.parse::<Endpoint>();
     let endpoint =
         endpoint.map_err(|why| trouble(format!("has an invalid client address: {why}")))?;
-    let is_secure = connection.endpoints.iter().any(Endpoint::is_secure);
-    let endpoint = if is_secure { endpoint.secured() } else { endpoint };
+    let secure = connection.endpoints.iter().find(|given| given.is_secure());
+    let endpoint = endpoint.with_scheme_of(secure.unwrap_or(&connection.endpoints[0]));
     let client = connection.client_of([endpoint]);
     let (before, begun) = (SystemClock.now(), SystemClock.steady());
     let status = client.status(StatusRequest {}).await;

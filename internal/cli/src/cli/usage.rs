@@ -271,26 +271,23 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Rejects `--security` if it would have no effect: no endpoint uses TLS, and the client would not
-/// send its token to any endpoint.
+/// Rejects a security directory if a request would cross the network in plaintext. Also rejects
+/// `--security` if it would have no effect, because neither TLS nor its token would be used.
 fn security(line: &Invocation<'_>) -> Result<()> {
     let Some(security) = line.values::<CallerSecurity>("security").next() else { return Ok(()) };
-    let uses_it = |endpoint: &Endpoint| {
-        endpoint.is_secure() || security.authorization(endpoint, None).is_some()
-    };
+    let mut is_used = false;
+    // `bench --self` ignores the endpoints of the environment.
+    for endpoint in line.values::<Endpoint>("endpoint").filter(|_| !line.has("self")) {
+        let endpoint = security.resolve(endpoint.clone());
+        security.check_private(&endpoint).map_err(Error::Usage)?;
+        is_used |= endpoint.is_secure() || security.authorization(&endpoint, None).is_some();
+    }
+
     // `token create --out` copies the CA certificate from the security directory.
-    if line.has("out") || line.values::<Endpoint>("endpoint").any(uses_it) {
+    if is_used || line.has("out") {
         return Ok(());
     }
-    line.reject(&["security"], "no endpoint uses TLS; write the address as https://HOST:PORT")?;
-    // The security directory was set by an environment variable, so let the command run. Warn if it
-    // will connect to another machine without encryption.
-    if line.values::<Endpoint>("endpoint").any(|endpoint| !endpoint.is_loopback()) {
-        print_message(
-            "KVSTORE_SECURITY_DIR is not used, and the connection is not encrypted; write the address as https://HOST:PORT",
-        );
-    }
-    Ok(())
+    line.reject(&["security"], "no endpoint uses TLS; write the address as https://HOST:PORT")
 }
 
 /// The innermost subcommand with its arguments. Options are identified by their long name, and
