@@ -61,7 +61,8 @@ RUN echo 'kvstore:x:10001:10001::/nonexistent:/usr/sbin/nologin' >>/etc/passwd \
 # The public CAs, for connections to object stores, JWT issuers and trace collectors. busybox has none.
 COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=builder /build/target/${BUILD_PROFILE}/kvstore /usr/local/bin/kvstore
-# Inside a container loopback reaches nobody else; what is published decides who gets in.
+# A published port cannot reach a container's loopback address. Other containers can reach this address too, so the node starts
+# only with KVSTORE_SECURITY_DIR or KVSTORE_CLUSTER_INSECURE=true.
 ENV SERVER_ADDRESS=0.0.0.0 KVSTORE_STORAGE_DATADIR=/data KVSTORE_BACKUP_DIR=/data/backups
 # Where an application.yml is looked for.
 WORKDIR /etc/kvstore

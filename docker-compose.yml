@@ -9,6 +9,7 @@
 #
 # Client authentication is off: anyone who can reach the published ports can read and write all keys, so the ports
 # are published on 127.0.0.1. Nodes authenticate each other with the cluster secret. deploy/secure.yml adds TLS and users.
+# To publish the ports on another address, add that file, or else set KVSTORE_CLUSTER_INSECURE=true.
 #
 # Variables that you can set in the environment or in .env (defaults in parentheses):
 #
@@ -51,10 +52,13 @@ x-node: &node
 x-environment: &environment
   KVSTORE_CLUSTER_MEMBERS: node1=kv-store-node1:9090,node2=kv-store-node2:9090,node3=kv-store-node3:9090
   KVSTORE_CLUSTER_SECRETFILE: /run/kvstore/cluster-secret
+  # The nodes serve nginx without authentication, on a network of their own.
+  KVSTORE_CLUSTER_INSECURE: "true"
 
 services:
   # Runs before the nodes and generates the cluster secret, so that no secret is checked in. The secret is stored in a
   # volume, or in KV_STORE_SECRET_DIR if set. An existing secret is never overwritten.
+  # It also checks the published address, which the nodes cannot see.
   kv-store-secret:
     <<: *hardened
     image: ${KV_STORE_IMAGE:-kvstore}
@@ -63,9 +67,19 @@ services:
     volumes: ["${KV_STORE_SECRET_DIR:-cluster-secret}:/run/kvstore"]
     working_dir: /run/kvstore
     healthcheck: { disable: true }
+    environment:
+      PUBLISH: ${KV_STORE_PUBLISH:-127.0.0.1}
+      INSECURE: ${KVSTORE_CLUSTER_INSECURE:-false}
     entrypoint: [/bin/sh, -euc]
     command:
       - |
+        case "$$INSECURE $$PUBLISH" in
+          "true "* | *" 127."* | *" ::1" | *" [::1]") ;;
+          *)
+            echo "KV_STORE_PUBLISH is $$PUBLISH, so other hosts would have full access without authentication;" \
+              "add deploy/secure.yml, or, on a network that you trust, set KVSTORE_CLUSTER_INSECURE=true" >&2
+            exit 1
+        esac
         test ! -s cluster-secret || exit 0
         umask 077
         head -c 32 /dev/urandom | base64 >made-up

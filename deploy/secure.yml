@@ -28,15 +28,15 @@ services:
       - node3=kv-store-node3,${KV_STORE_HOSTS:-localhost}
 
   kv-store-node1:
-    environment: { KVSTORE_SECURITY_DIR: /run/kvstore }
+    environment: &secured { KVSTORE_SECURITY_DIR: /run/kvstore, KVSTORE_CLUSTER_INSECURE: "false" }
     volumes: ["node1-certificates:/run/kvstore:ro"]
 
   kv-store-node2:
-    environment: { KVSTORE_SECURITY_DIR: /run/kvstore }
+    environment: *secured
     volumes: ["node2-certificates:/run/kvstore:ro"]
 
   kv-store-node3:
-    environment: { KVSTORE_SECURITY_DIR: /run/kvstore }
+    environment: *secured
     volumes: ["node3-certificates:/run/kvstore:ro"]
 
   nginx:

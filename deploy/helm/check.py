@@ -24,7 +24,10 @@ from deploy.kubernetes.check import schemas_fit
 from deploy.kubernetes.control_plane import ControlPlane, Namespace, running_control_plane, wait_until
 
 CHART = ROOT / "deploy/helm/kvstore"
+# The commit of release 0.7.0.
+LAST_OPEN_CHART = "f680c77a"
 TLS = "--set tls.enabled=true,tls.existingSecret=certificate"
+INSECURE = "--set insecure=true"
 BACKUP = "--set backup.existingClaim=shared,backup.encryptionKeySecret=backup-key,backup.credentialsSecret=bucket"
 NO_CONTROLLER = "--set controller.enabled=false"
 # Arguments of --set, and a part of the error for each.
@@ -35,6 +38,11 @@ INVALID_VALUES = {
     r"leaderZones={a\,b}": "leaderZones",
     "leaderZones={a},image.tag=0.6.0": "needs release 0.7.0",
     "persistence.size=10GB": "size",
+    "insecure=false": "--set insecure=true",
+    "insecure=yes": "insecure",
+    "tls.enabled=true,tls.existingSecret=a,tls.required=false": "--set insecure=true",
+    "tls.enabled=true,tls.existingSecret=a,insecure=true": "has no effect",
+    "config.kvstore.cluster.insecure=true": "use the value insecure",
     "tls.enabled=true": "exactly one of",
     "tls.existingSecret=a": "TLS is off",
     "tls.crlSecret=a": "TLS is off",
@@ -78,7 +86,7 @@ def documented(language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / "docs/helm.md").read_text(), re.MULTILINE | re.DOTALL)
 
 
-def render(plane: ControlPlane, flags: str = "", release: str = "kvstore") -> str:
+def render(plane: ControlPlane, flags: str, release: str = "kvstore") -> str:
     return plane.shell(f"helm4 template {release} '{CHART}' {flags}")
 
 
@@ -92,7 +100,7 @@ def defaults_match_the_manifests(plane: ControlPlane) -> None:
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version, "update Chart.yaml"
     chart_only = r"(?m)^ *(app.kubernetes.io/instance|prometheus.io/scheme|serviceAccountName): .*|type: ClusterIP"
-    rendered = render(plane, "--namespace store").replace(".store.svc", "").replace(f"kvstore:{version}", "kvstore")
+    rendered = render(plane, f"--namespace store {INSECURE}").replace(".store.svc", "").replace(f"kvstore:{version}", "kvstore")
     chart = specs(rendered)
     pod = chart["StatefulSet/kvstore"]["template"]
     settings = list(yaml.safe_load_all(pod["metadata"]["annotations"].pop("kvstore/application.yml")))
@@ -100,12 +108,12 @@ def defaults_match_the_manifests(plane: ControlPlane) -> None:
     pod["spec"]["volumes"][1] = {"name": "settings", "configMap": {"name": "kvstore"}}
     chart = yaml.safe_load(re.sub(chart_only, "", yaml.safe_dump(chart)))
 
-    manifests = plane.shell(f"kubectl kustomize '{ROOT}/deploy/kubernetes'")
+    manifests = plane.shell(f"kubectl kustomize '{ROOT}/deploy/kubernetes-insecure'")
     # kustomize appends a hash to the name of the ConfigMap.
     for name, spec in specs(re.sub(r"kvstore-(?!controller)\w{10}\b", "kvstore", manifests)).items():
         assert chart[name] == spec or name == "Deployment/kvstore-controller", f"{name} differs:\nchart:     {chart[name]}\nmanifests: {spec}"
     # The control plane has no metrics server, so the other tests would not notice scaling by load.
-    behavior = specs(render(plane, NO_CONTROLLER))["HorizontalPodAutoscaler/kvstore"]["behavior"]
+    behavior = specs(render(plane, f"{INSECURE} {NO_CONTROLLER}"))["HorizontalPodAutoscaler/kvstore"]["behavior"]
     assert behavior["scaleUp"] == behavior["scaleDown"] == {"selectPolicy": "Disabled"}
 
 
@@ -119,7 +127,7 @@ def schedule_job_follows_node_affinity(plane: ControlPlane) -> None:
     term = {"matchExpressions": [{"key": "kubernetes.io/arch", "operator": "In", "values": ["arm64"]}]}
     hosts = {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}
     affinity = json.dumps(hosts | yaml.safe_load(documented("yaml")[0])["affinity"])
-    rendered = render(plane, f"{BACKUP} --set backup.every=1h --set-json 'affinity={affinity}'")
+    rendered = render(plane, f"{TLS} {BACKUP} --set backup.every=1h --set-json 'affinity={affinity}'")
     assert specs(rendered)["Job/kvstore-backup-schedule"]["template"]["spec"]["affinity"] == hosts
 
 
@@ -133,13 +141,13 @@ def schedule_job_sets_continuous_backup(plane: ControlPlane) -> None:
         "every=0 continuous=7d pointEvery=1m": [],
     }.items():
         flags = " ".join(f"--set backup.{value}" for value in values.split())
-        job = specs(render(plane, f"{BACKUP} {flags}"))["Job/kvstore-backup-schedule"]
+        job = specs(render(plane, f"{TLS} {BACKUP} {flags}"))["Job/kvstore-backup-schedule"]
         arguments = job["template"]["spec"]["containers"][0]["args"]
         assert [word for word in arguments if word.startswith(("--continuous", "--point"))] == expected, values
 
 
 def job_sets_the_leader_zones(plane: ControlPlane) -> None:
-    assert "Job/kvstore-leader-zones" not in specs(render(plane))
+    assert "Job/kvstore-leader-zones" not in specs(render(plane, TLS))
     for zones, expected in {'["east", "west"]': "east,west", "[]": ""}.items():
         job = specs(render(plane, f"{TLS} --set-json 'leaderZones={zones}'"))["Job/kvstore-leader-zones"]
         [container] = job["template"]["spec"]["containers"]
@@ -151,7 +159,7 @@ def examples_pass_validation(plane: ControlPlane) -> None:
     sizing, cert_manager, own_certificate, _, backup, private_ca, encryption = documented("yaml")
     copied = {value: f"marker{number:02}" for number, value in enumerate(COPIED_VALUES)}
     flags = "--values values.yaml " + " ".join(f"--set '{value}={marker}'" for value, marker in copied.items())
-    for tls in ("", own_certificate, cert_manager):
+    for tls in ("insecure: true", own_certificate, cert_manager):
         (plane.directory / "values.yaml").write_text(sizing + backup + private_ca + encryption + tls)
         rendered = render(plane, flags, release="orders")
         assert [value for value, marker in copied.items() if marker not in rendered] == []
@@ -182,7 +190,7 @@ def releases_keep_pods_and_volumes(plane: ControlPlane, helm: str) -> None:
 
     # The documented command waits for the pods, so mark them as ready in place of a kubelet.
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        install = pool.submit(plane.shell, f"cd '{ROOT}'\n" + documented("sh")[0].replace("helm install", f"{helm} install {NO_CONTROLLER}"))
+        install = pool.submit(plane.shell, f"cd '{ROOT}'\n" + documented("sh")[1].replace("helm install", f"{helm} install {NO_CONTROLLER}"))
         wait_until("three pods exist", lambda: install.done() or len(namespace.pods()) == 3)
         ready = json.dumps({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}})
         for pod in namespace.pods():
@@ -216,15 +224,35 @@ def releases_keep_pods_and_volumes(plane: ControlPlane, helm: str) -> None:
     wait_for_pods(5)
     plane.shell(f"{helm} uninstall kvstore")
     wait_until("the pods are deleted", lambda: not namespace.pods())
-    plane.shell(f"{helm} install kvstore '{CHART}' {NO_CONTROLLER} --set minReplicas=6")
+    plane.shell(f"{helm} install kvstore '{CHART}' {INSECURE} {NO_CONTROLLER} --set minReplicas=6")
     wait_for_pods(6)
     namespace.expect(6, volumes)
     assert len(namespace.get("pvc -l app.kubernetes.io/name=kvstore,app.kubernetes.io/instance=kvstore")["items"]) == 6
 
 
+def upgrade_of_an_open_release_needs_insecure(plane: ControlPlane, helm: str) -> None:
+    """Chart 0.7.0 is open by default. Its releases must neither stay open nor lock out their clients unasked."""
+    namespace = Namespace(plane, f"open-{helm}")
+    plane.shell(f"git -C '{ROOT}' archive {LAST_OPEN_CHART} deploy/helm | tar -x")
+    plane.shell(f"{helm} install kvstore deploy/helm/kvstore {NO_CONTROLLER}")
+    template = namespace.get("statefulset/kvstore")["spec"]["template"]
+
+    upgrade = f"{helm} upgrade kvstore '{CHART}' {NO_CONTROLLER} --no-hooks"
+    for flags, expected in {"": INSECURE, "--reuse-values": INSECURE, TLS: "tls.required=false"}.items():
+        assert expected in plane.shell(f"! {upgrade} {flags} 2>&1"), flags
+    assert namespace.get("statefulset/kvstore")["spec"]["template"] == template
+
+    plane.shell(f"{upgrade} --reuse-values {INSECURE}")
+    [container] = namespace.get("statefulset/kvstore")["spec"]["template"]["spec"]["containers"]
+    assert {"name": "KVSTORE_CLUSTER_INSECURE", "value": "true"} in container["env"]
+
+    plane.shell(f"{upgrade} {TLS} {INSECURE} --set tls.required=false")
+    plane.shell(f"{upgrade} {TLS}")
+
+
 def upgrades_keep_the_active_key(plane: ControlPlane, helm: str) -> None:
     namespace = Namespace(plane, f"encrypted-{helm}")
-    upgrade = f"{helm} upgrade --install kvstore '{CHART}' {NO_CONTROLLER} --no-hooks"
+    upgrade = f"{helm} upgrade --install kvstore '{CHART}' {INSECURE} {NO_CONTROLLER} --no-hooks"
 
     def with_keys(keys: str) -> str:
         return f"{upgrade} --set 'encryption.existingSecret=keys,encryption.keys={{{keys}}}'"
@@ -291,6 +319,8 @@ def main() -> None:
         (examples_pass_validation, ()),
         (releases_keep_pods_and_volumes, ("helm3",)),
         (releases_keep_pods_and_volumes, ("helm4",)),
+        (upgrade_of_an_open_release_needs_insecure, ("helm3",)),
+        (upgrade_of_an_open_release_needs_insecure, ("helm4",)),
         (upgrades_keep_the_active_key, ("helm3",)),
         (upgrades_keep_the_active_key, ("helm4",)),
         (operator_objects_match_the_plain_configuration, ()),

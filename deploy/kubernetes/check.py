@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the manifests beside this file: deploy/kubernetes/check.py
+"""Checks the manifests beside this file, and their overlays: deploy/kubernetes/check.py
 
 kubectl builds them, and the schemas of the oldest and the newest supported Kubernetes have to fit.
 The pods need room on disk for the tables that a backup stages.
@@ -51,11 +51,13 @@ def backups_have_room(built: str) -> None:
 
 def main() -> None:
     kubectl = subprocess.check_output([ROOT / "scripts/kubernetes-tools"], text=True).strip() + "/kubectl"
-    built = subprocess.check_output([kubectl, "kustomize", HERE], text=True)
-    schemas_fit(built)
-    print("passed: schemas_fit")
-    backups_have_room(built)
-    print("passed: backups_have_room")
+    for name in ("kubernetes", "kubernetes-tls", "kubernetes-insecure"):
+        built = subprocess.check_output([kubectl, "kustomize", HERE.with_name(name)], text=True)
+        schemas_fit(built)
+        backups_have_room(built)
+        if ("insecure" in built.lower()) != name.endswith("insecure"):
+            sys.exit(f"deploy/{name}: exactly the overlay kubernetes-insecure must set kvstore.cluster.insecure")
+        print(f"passed: {name}")
 
 
 if __name__ == "__main__":

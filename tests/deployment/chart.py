@@ -12,6 +12,7 @@ from installation import CHART, Installation, create_cluster_secret, get, kvstor
 
 PAGE = "helm.md"
 UPGRADE = f"helm upgrade kvstore {CHART} --reuse-values"
+INSECURE = "--set insecure=true"
 MONITORING = "--set monitoring.prometheus=config,monitoring.dashboard=true"
 INVALID = "--set config.kvstore.limits.watchers=many"
 BUCKET = "s3://bucket/kvstore"
@@ -20,8 +21,9 @@ BUCKET = "s3://bucket/kvstore"
 def prepare_secured_values(namespace: str) -> Installation:
     """Creates the Secrets and a values.yaml for the manual's examples of TLS and backups."""
     installation = Installation(namespace)
-    create_cluster_secret()
-    services.create_tls_secret(namespace)
+    *create_secrets, _ = manual.blocks(PAGE, "Install", "sh")[0].replace("\\\n", "").splitlines()
+    shell("\n".join(create_secrets).replace(".default.svc", f".{namespace}.svc"))
+    shell("cp security/ca.crt ~/nodes-ca.crt")
     services.create_backup_secrets()
 
     own_certificate = manual.blocks(PAGE, "TLS and authentication", "yaml")[1]
@@ -83,7 +85,7 @@ def smoke() -> None:
 def routine() -> None:
     """Rollouts, scaling, a rollback and a secret rotation fail no write and page nobody. Losing all pods pages."""
     installation = Installation("routine")
-    manual.run(PAGE, "Install")
+    manual.run(PAGE, "Install without authentication")
     assert not get("horizontalpodautoscalers")["items"]
     assert all(container["ready"] for pod in get("pods")["items"] for container in pod["status"]["containerStatuses"])
 
@@ -109,7 +111,7 @@ def routine() -> None:
     shell("kubectl scale statefulset/kvstore --replicas=0")
     wait_until("an alert pages", lambda: any(page["alertname"] == "KvstoreClusterGone" for page in prometheus.pages()))
 
-    shell(f"helm uninstall kvstore --wait; helm install kvstore {CHART} --set minReplicas=4 --wait")
+    shell(f"helm uninstall kvstore --wait; helm install kvstore {CHART} {INSECURE} --set minReplicas=4 --wait")
     installation.verify()
 
 
@@ -123,13 +125,13 @@ def upgrade(release: procedures.Release = procedures.LAST_RELEASE) -> None:
         manual.run("upgrading.md", "Upgrading from 0.5.0")
 
     with installation.checked_writes("failed upgrade", may_fail=True):
-        shell(f"{UPGRADE} {INVALID} --no-hooks")
+        shell(f"{UPGRADE} {INSECURE} {INVALID} --no-hooks")
         procedures.old_pods_survive_invalid_settings()
         shell("helm rollback kvstore 1 --wait")
         wait_for_pods(3)
 
     with installation.checked_writes("upgrade"):
-        shell(f"{UPGRADE} --wait")
+        shell(f"{UPGRADE} {INSECURE} --wait")
         kvstore("cluster upgrade --now")
     assert release.version not in kvstore("--version")
     assert "12345" in kvstore("config | grep limits.watchers")
@@ -158,10 +160,10 @@ def lost_majority() -> None:
     """The initial members of five pods lose their volumes. They create no second cluster, and the other two are recovered."""
     installation = Installation("majority")
     create_cluster_secret()
-    shell(f"helm install kvstore {CHART} --set minReplicas=5,etcd.enabled=true --wait")
+    shell(f"helm install kvstore {CHART} {INSECURE} --set minReplicas=5,etcd.enabled=true --wait")
 
     with installation.checked_writes("upgrade without etcd.enabled"):
-        expect_failure(f"helm upgrade kvstore {CHART} --set minReplicas=5", "etcd's clients would be cut off")
+        expect_failure(f"helm upgrade kvstore {CHART} {INSECURE} --set minReplicas=5", "etcd's clients would be cut off")
         procedures.wait_for_replicas(5)
     procedures.lose_majority_and_recover(installation, lost=[0, 1, 2], survivors=[3, 4])
 
@@ -172,7 +174,7 @@ def lost_majority() -> None:
 def encryption() -> None:
     """Encryption is enabled, rotated and disabled without a failed write, and an encrypted release recovers from a lost majority."""
     installation = Installation("encryption")
-    manual.run(PAGE, "Install")
+    manual.run(PAGE, "Install without authentication")
     create_secret, add_key = manual.blocks(PAGE, "Encryption at rest", "sh")
     Path("values.yaml").write_text(manual.blocks(PAGE, "Encryption at rest", "yaml")[0])
 
@@ -209,7 +211,7 @@ def encryption() -> None:
     with installation.checked_writes("disabling"):
         shell(f"{UPGRADE} --set 'encryption.keys={{plaintext,key-2}}' --wait")
         wait_for_keys({"plaintext": "active", "key-2": "removable"})
-        shell(f"helm upgrade kvstore {CHART} --reset-values --wait")
+        shell(f"helm upgrade kvstore {CHART} --reset-values {INSECURE} --wait")
     assert "encryption" not in json.loads(kvstore("status -o json"))
 
 
@@ -238,12 +240,12 @@ def released_values(release: procedures.Release = procedures.LAST_RELEASE) -> No
     cluster.create({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "shared"}, "spec": claim})
 
     backups = "--set backup.existingClaim=shared,backup.every=7d,backup.keep.daily=123"
-    shell(f"helm3 install kvstore {CHART} {backups} --set image.tag={release.version} --wait")
+    shell(f"helm3 install kvstore {CHART} {INSECURE} {backups} --set image.tag={release.version} --wait")
     wait_for_backup("/mnt/backups/kvstore")
     assert json.loads(kvstore("backup schedule -o json"))["keep"]["daily"] == 123
 
     with installation.checked_writes("upgrade of the image"):
-        shell(f"helm3 upgrade kvstore {CHART} {backups} --set backup.every=0 --wait")
+        shell(f"helm3 upgrade kvstore {CHART} {INSECURE} {backups} --set backup.every=0 --wait")
     assert not json.loads(kvstore("backup schedule -o json")).get("everySeconds")
     wait_for_protection()
 

@@ -53,7 +53,7 @@ def wait_for_protection() -> None:
 
 
 def create_cluster_secret() -> None:
-    shell(manual.blocks("helm.md", "Install", "sh")[0].splitlines()[0])
+    shell(manual.blocks("helm.md", "Install without authentication", "sh")[0].splitlines()[0])
 
 
 def delete_pods(*pods: int) -> None:

@@ -19,7 +19,13 @@ def scale(replicas: int) -> None:
 def manifests() -> None:
     """The manifests survive lost pods and volumes, scaling, invalid settings and a lost majority."""
     installation = Installation("manifests")
-    manual.follow(PAGE, "Deploy three nodes")
+    create_cluster_secret()
+    shell("kubectl apply -k deploy/kubernetes")
+    wait_for_log(0, "kvstore.cluster.insecure")
+
+    manual.run(PAGE, "Deploy without authentication")
+    scale(3)
+    kvstore("put greeting '\"hello\"'")
     wait_for_protection()
     assert "no change" in manual.run(PAGE, "The controller")
 
@@ -31,12 +37,12 @@ def manifests() -> None:
 
     with installation.checked_writes("invalid settings", may_fail=True):
         shell("""
-            cp -r deploy/kubernetes invalid
-            printf '%s\\n' --- 'kvstore.limits.watchers: many' >>invalid/application.yml
-            kubectl apply -k invalid
+            mkdir invalid; cp -r deploy/kubernetes{,-insecure} invalid
+            printf '%s\\n' --- 'kvstore.limits.watchers: many' >>invalid/kubernetes/application.yml
+            kubectl apply -k invalid/kubernetes-insecure
         """)
         procedures.old_pods_survive_invalid_settings()
-        shell("kubectl apply -k deploy/kubernetes")
+        shell("kubectl apply -k deploy/kubernetes-insecure")
         wait_for_pods(3)
 
     procedures.lose_majority_and_recover(installation, lost=[1, 2], survivors=[0])
@@ -61,17 +67,26 @@ def scale_up_with_retained_volumes() -> None:
     remove_last_node()
 
 
+def secured_manifests() -> None:
+    """The manual's first commands install a cluster that requires TLS and credentials."""
+    installation = Installation("secured")
+    manual.follow(PAGE, "Deploy three nodes")
+    shell("cp security/ca.crt ~/nodes-ca.crt")
+    assert installation.write() != "ok"
+
+    installation.log_in()
+    wait_until("the Service accepts writes", lambda: installation.write() == "ok")
+
+
 def kustomization() -> None:
     """The manual's kustomization installs a secured cluster."""
     installation = Installation("store")
     create_cluster_secret()
     [customized] = manual.blocks(PAGE, "Customise the manifests", "yaml")
-    certificate, secured = manual.blocks(PAGE, "Certificates from cert-manager", "yaml")
+    [certificate] = manual.blocks(PAGE, "Certificates from cert-manager", "yaml")
 
-    # The second example replaces the first one's `resources`, and extends its `patches`.
-    resources, _, patch = secured.split("\n", 2)
-    lines = [resources if line.startswith("resources:") else line for line in customized.splitlines()]
-    Path("kustomization.yaml").write_text("\n".join([*lines, patch]).replace("value: fast", "value: local"))
+    customized = customized.replace('kubernetes-tls"]', 'kubernetes-tls", certificate.yaml]')
+    Path("kustomization.yaml").write_text(customized.replace("value: fast", "value: local"))
     Path("certificate.yaml").write_text(certificate)
 
     shell(f"ln -s {ROOT} ../kvstore; kubectl apply -k .")

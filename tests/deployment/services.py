@@ -27,12 +27,6 @@ def issue_certificate(authority: str, names: list[str]) -> None:
     """)
 
 
-def create_tls_secret(namespace: str) -> None:
-    """Creates a certificate with only the names that docs/helm.md requires."""
-    issue_certificate("nodes", [f"DNS:*.kvstore-peers.{namespace}.svc", "IP:127.0.0.1", "DNS:kvstore"])
-    shell("kubectl create secret generic kvstore-tls --from-file={ca.crt,tls.crt,tls.key}")
-
-
 def sign_certificate_request() -> None:
     """Does the work of cert-manager for the namespace's Certificate."""
     [request] = [item["spec"] for item in get("certificates")["items"]]

@@ -36,10 +36,14 @@ etcd:
   # change after the installation. Every pod votes, so `minReplicas: 5` tolerates two failures.
   enabled: false
 
+# Serves clients without authentication, so that anyone who can reach the pods has full access.
+# A release needs either this value or tls.enabled.
+insecure: false
+
 tls:
   # Enables TLS and authentication. Needs either existingSecret or certManager.issuerRef.
   enabled: false
-  # Set to false while you secure a running cluster, to also accept clients and peers without TLS.
+  # Set to false while you secure a running cluster, to also accept clients and peers without TLS. Needs insecure.
   required: true
   # A Secret with the keys tls.crt, tls.key and ca.crt.
   existingSecret: ""

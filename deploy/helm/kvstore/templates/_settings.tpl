@@ -86,6 +86,9 @@ kvstore:
 {{- if .Values.etcd.enabled }}
 - { name: KVSTORE_ETCD_ENABLED, value: "true" }
 {{- end }}
+{{- if .Values.insecure }}
+- { name: KVSTORE_CLUSTER_INSECURE, value: "true" }
+{{- end }}
 {{- if .Values.tls.enabled }}
 - { name: KVSTORE_SECURITY_DIR, value: /run/kvstore-security }
 - { name: KVSTORE_SECURITY_REQUIRED, value: {{ quote .Values.tls.required }} }

@@ -46,6 +46,10 @@
   {{- if and (has (dict "name" "KVSTORE_SECURITY_REQUIRED" "value" "true") $env) (not $.Values.tls.enabled) }}
     {{- fail "the release requires TLS, and its pods would not start without the tls values; pass your values to every upgrade, or upgrade with tls.required=false first to disable TLS" }}
   {{- end }}
+  {{- $hasTls := contains `"name":"KVSTORE_SECURITY_DIR"` (toJson $env) }}
+  {{- if and (not $hasTls) $.Values.tls.enabled $.Values.tls.required }}
+    {{- fail "the release runs without TLS, and pods that require it would cut off its clients and the other pods; upgrade with tls.required=false and insecure=true first" }}
+  {{- end }}
   {{- range $env }}
     {{- if eq .name "KVSTORE_STORAGE_ENCRYPTION_KEYFILES" }}
       {{- $active := splitList "," .value | first | base }}
@@ -108,6 +112,7 @@
   "kvstorecluster(members|join)|kvstorestoragedatadir" "remove it"
   "kvstoreetcd(enabled|port)" "use etcd.enabled, which opens port 2379"
   "kvstoreclustersecret(file)?" "use clusterSecret"
+  "kvstoreclusterinsecure" "use the value insecure"
   "kvstoresecurity(dir|required|clientcertificates)" "use the tls values"
   "kvstoresecuritypeercertificates" "remove it, because all pods share one certificate"
   "kvstorestorageencryptionkeyfiles.*" "use the encryption values"
@@ -122,4 +127,18 @@
   {{- if eq $setting "kvstore.backup.dir" }}
     {{- fail "the image overrides config.kvstore.backup.dir; set KVSTORE_BACKUP_DIR in extraEnv" }}
   {{- end }}
+{{- end }}
+
+{{- /* This check comes last, so that an upgrade that drops the tls values is not advised to open the cluster. */}}
+{{- $isSecured := and .Values.tls.enabled .Values.tls.required }}
+{{- if not (or $isSecured .Values.insecure) }}
+  {{- if or .Release.IsUpgrade .Values.tls.enabled }}
+    {{- fail "anyone who can reach the pods would have full access, which needs --set insecure=true; to secure a running release, keep that value until all clients use TLS, as docs/helm.md describes" }}
+  {{- end }}
+  {{- fail "anyone who can reach the pods would have full access; set tls.enabled=true and a certificate as docs/helm.md describes, or, on a network that you trust, --set insecure=true (kvstore.cluster.insecure)" }}
+{{- end }}
+{{- /* The etcd metrics port has no authentication, so a secured release can need the value too. */}}
+{{- $hasMetricsPort := contains "kvstoreetcdmetricsaddress" (regexReplaceAll "[-_.]" (lower (join " " $settings)) "") }}
+{{- if and $isSecured .Values.insecure (not $hasMetricsPort) }}
+  {{- fail "insecure has no effect, because the release requires TLS; set insecure=false, or set tls.required=false to keep serving clients without credentials" }}
 {{- end }}
