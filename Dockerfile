@@ -64,6 +64,8 @@ COPY --from=builder /build/target/${BUILD_PROFILE}/kvstore /usr/local/bin/kvstor
 # A published port cannot reach a container's loopback address. Other containers can reach this address too, so the node starts
 # only with KVSTORE_SECURITY_DIR or KVSTORE_CLUSTER_INSECURE=true.
 ENV SERVER_ADDRESS=0.0.0.0 KVSTORE_STORAGE_DATADIR=/data KVSTORE_BACKUP_DIR=/data/backups
+# The container runtime collects standard output, so no log file is written unless LOGGING_FILE_NAME names one.
+ENV LOGGING_FILE_PATH=
 # Where an application.yml is looked for.
 WORKDIR /etc/kvstore
 USER 10001:10001

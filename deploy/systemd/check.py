@@ -76,6 +76,7 @@ def the_program_does_what_the_unit_expects(text: str, program: pathlib.Path, dir
         try:
             assert told.recv(100) == b"READY=1\n"
             wait_for(log.name, " ready ")
+            assert not (directory / "logs").exists(), "a service must log only to standard output"
             assert unit["ExecReload"] == "/bin/kill -HUP $MAINPID", unit["ExecReload"]
             node.send_signal(signal.SIGHUP)
             wait_for(log.name, "SIGHUP")
