@@ -1,9 +1,9 @@
 //! Credentials that were revoked or disabled stay so after a restore.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{Archived, cli, json_lines, warned};
+use super::{Archived, cli, files, json_lines, warned};
 use crate::support::cli::{Ended, program, run};
 use crate::support::node::TestNode;
 use crate::support::process::Program;
@@ -107,4 +107,32 @@ async fn restore_neither_revives_nor_locks_out_the_last_admin() {
     let users = cli(&node, "user list -o json").done();
     warned(cli(&node, &format!("{restore} --all")));
     assert_eq!(cli(&node, "user list -o json").done(), users);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn secured_cluster_asks_if_later_revocations_are_unreadable() {
+    let archived = Archived::start().await;
+    let before = archived.point().await;
+    archived.point().await;
+    let Archived { mut node, directory } = archived;
+    node.stop().await;
+
+    let root = directory.path();
+    let is_point = |path: &PathBuf| path.to_string_lossy().contains("points/index");
+    let newest = files(root, "json").into_iter().rfind(is_point).expect("a point");
+    let mut bytes = fs::read(&newest).expect("read");
+    *bytes.last_mut().expect("it is not empty") ^= 1;
+    fs::write(newest, bytes).expect("written");
+
+    let create = ["cert", "create", "n1=127.0.0.1", "--user=admin"];
+    warned(run(program().current_dir(root).args(create), b""));
+    let new = SecuredNode::start(root, "new");
+    let restore = format!("backup restore target --key-file key --at {before}");
+
+    let refused = new.run(ADMIN, &restore);
+    assert!(refused.code == 2 && refused.err.contains("revocations"), "{}", refused.err);
+    assert_eq!(new.run(ADMIN, "get user/in-base").code, 3);
+
+    warned(new.run(ADMIN, &format!("{restore} --yes")));
+    assert_eq!(new.run(ADMIN, "get user/in-base").done(), "1");
 }

@@ -8,6 +8,7 @@ use crate::access::Document;
 use crate::backup::points::latest_users;
 use crate::backup::{BackupManifest, BackupManifestExt as _, BackupTarget, SavedSettings};
 use crate::cli::access::warn_pending_nodes;
+use crate::cli::confirmation::ConfirmationArgs;
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{count, print_message};
 use crate::error::Reason;
@@ -31,6 +32,8 @@ pub(super) struct Revocations {
     cluster: Uuid,
     /// That cluster's newest known users.
     latest: Document,
+    /// False if the target has newer users that cannot be read.
+    is_complete: bool,
 }
 
 impl Revocations {
@@ -40,13 +43,28 @@ impl Revocations {
         restored: &BackupManifest,
         history: Option<&str>,
     ) -> Result<Self> {
-        let latest = latest_users(target, restored, history).await?.unwrap_or_else(|| {
-            print_message(
-                "warning: later revocations are unknown, because the newest restore point is corrupt or the target has several histories; revoke those credentials again",
-            );
-            restored.users.clone().unwrap_or_default()
-        });
-        Ok(Self { cluster: restored.cluster, latest })
+        let latest = latest_users(target, restored, history).await?;
+        let is_complete = latest.is_some();
+        let latest = latest.or_else(|| restored.users.clone()).unwrap_or_default();
+        Ok(Self { cluster: restored.cluster, latest, is_complete })
+    }
+
+    /// Asks before a restore that could revive credentials in a cluster that authenticates clients.
+    pub(super) async fn confirm(
+        &self,
+        client: &Client,
+        confirmation: &ConfirmationArgs,
+    ) -> Result<()> {
+        if self.is_complete || client.who_am_i(WhoAmIRequest {}).await?.user.is_empty() {
+            return Ok(());
+        }
+
+        let action = "restore without the revocations that followed this data, because the newest restore point is corrupt or the target has several histories";
+        if confirmation.dry_run {
+            print_message(&format!("this would {action}"));
+            return Ok(());
+        }
+        confirmation.confirm(action)
     }
 
     /// Applies them before a restore of selected keys, if the cluster is new. A cluster that is in use

@@ -134,12 +134,6 @@ impl Restore {
         }
 
         let is_exact = self.existing == ConflictPolicyArg::Exact;
-        let usage = |message: &str| Err(Error::Usage(message.to_owned()));
-        if self.confirmation.yes && !is_exact && self.existing != ConflictPolicyArg::Replace {
-            return usage(
-                "--yes has no effect, because only --existing replace and exact ask for confirmation",
-            );
-        }
         if backup::is_copy(Path::new(&self.place)) {
             return self.restore_copy(output);
         }
@@ -161,6 +155,7 @@ impl Restore {
             ("--history", self.history.is_some()),
             ("--ignore-revocations", self.ignore_revocations),
             ("--dry-run", self.confirmation.dry_run),
+            ("--yes", self.confirmation.yes),
         ];
         let given = options.into_iter().find_map(|(option, is_set)| is_set.then_some(option));
         if let Some(option) = self.keys.first_option().or(given) {
@@ -208,13 +203,17 @@ impl Restore {
 
     async fn revocations(
         &self,
+        client: &Client,
         target: &BackupTarget,
         restored: &BackupManifest,
     ) -> Result<Option<Revocations>> {
         if self.ignore_revocations || self.only == [Part::Schedule] {
             return Ok(None);
         }
-        Revocations::read(target, restored, self.history.as_deref()).await.map(Some)
+
+        let revocations = Revocations::read(target, restored, self.history.as_deref()).await?;
+        revocations.confirm(client, &self.confirmation).await?;
+        Ok(Some(revocations))
     }
 
     async fn restore_cluster(&self, output: &mut Output) -> Result<()> {
@@ -231,7 +230,7 @@ impl Restore {
         if part.is_none() && !self.give_up {
             let manifest = source.manifest(&target).await?;
             let parts = if self.only.is_empty() { &self.with } else { &self.only };
-            let revocations = self.revocations(&target, &manifest).await?;
+            let revocations = self.revocations(&client, &target, &manifest).await?;
             metadata = MetadataPlan::new(&client, &source.options(), &manifest, parts, revocations)
                 .await?;
         }
@@ -271,7 +270,8 @@ impl Restore {
             None => self.restore_all(&client, verified, &metadata).await?,
             Some(part) => {
                 if !self.confirmation.dry_run
-                    && let Some(revocations) = self.revocations(&target, &verified.contents).await?
+                    && let Some(revocations) =
+                        self.revocations(&client, &target, &verified.contents).await?
                 {
                     revocations.apply_to_new_cluster(&client).await?;
                 }
