@@ -56,21 +56,40 @@ for (const [name, url] of Object.entries({ HTTP: cluster.url, TLS: `${TLS_ORIGIN
     ));
 }
 
-test("the login page warns about plain HTTP to another host", () =>
+const OTHER_HOST = cluster.url.replace("127.0.0.1", "kvstore.test") + DOCUMENT;
+
+test("the login page takes no token over plain HTTP to another host", () =>
   cluster.visit(
-    cluster.url.replace("127.0.0.1", "kvstore.test") + DOCUMENT,
+    OTHER_HOST,
     async (page) => {
       await page.getByText("This connection is not encrypted").waitFor();
+      assert.equal(await page.getByLabel("Access token").count(), 0);
+      await assertAccessible(page);
+    },
+    LOGGED_OUT,
+  ));
+
+test("a malformed token is rejected", () =>
+  cluster.visit(
+    cluster.url + DOCUMENT,
+    async (page) => {
       await logIn(page, "tök€n");
       await page.getByText("This token is unknown").waitFor();
       await assertAccessible(page);
-      await logIn(page, cluster.tokens.prefix);
+    },
+    LOGGED_OUT,
+  ));
+
+test("copying works over plain HTTP, which has no clipboard API", () =>
+  cluster.visit(
+    OTHER_HOST,
+    async (page) => {
       await page.getByText("lamp").waitFor();
       await page.getByRole("button", { name: "Copy the command" }).click();
       await page.getByRole("searchbox").press("Control+v");
       assert.equal(await page.getByRole("searchbox").inputValue(), "kvstore get orders/1");
     },
-    LOGGED_OUT,
+    { token: cluster.tokens.prefix },
   ));
 
 test("unsaved edits survive a revoked token, but not a change of user", async () => {

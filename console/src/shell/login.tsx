@@ -24,14 +24,13 @@ function useLoginForm(auth: Auth, onDone?: () => void) {
     }
   });
   const invalid = malformed || failure?.kind === "unauthenticated";
-  const fields = (
+  const fields = isUnencrypted(location) ? (
+    <Notice tone="warn">
+      This connection is not encrypted, so others on the network could read your token. Open the
+      console over HTTPS to log in.
+    </Notice>
+  ) : (
     <>
-      {isUnencrypted(location) && (
-        <Notice tone="warn">
-          This connection is not encrypted, so others on the network can read your token. Open the
-          console over HTTPS instead.
-        </Notice>
-      )}
       <Field label="Access token" error={invalid && "This token is unknown, expired or revoked."}>
         <input ref={input} type="password" autocomplete="current-password" required />
       </Field>
