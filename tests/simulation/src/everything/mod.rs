@@ -283,7 +283,12 @@ fn quotas_stop_and_resume_tenants() {
         let extents = [Extent::Continuity(None), Extent::Full, Extent::WithoutHistory(None)];
         run_with(seed, extents[(seed / 2 % 3) as usize], workloads::of_quotas)
     };
-    run_seeds("everything::quotas_stop", 1, run, &["quota: resumed", "quota: restored"]);
+    run_seeds(
+        "everything::quotas_stop",
+        1,
+        run,
+        &["quota: resumed", "quota: restored", "quota: shrunk"],
+    );
 }
 
 #[test]

@@ -34,8 +34,14 @@ impl Workload for Cordons {
             let cluster = &client.deployment.cluster;
             let name = cluster.name(world.pick(&cluster.present()));
 
+            // Another random number would change the pinned seeds of the injected bugs.
+            let checks_quorums = !crate::injected_bugs::is_any() && world.one_in(2);
             let cordoned = client.call(async |at, _| {
-                at.member.cordon(name.clone()).await?;
+                if checks_quorums {
+                    at.member.cordon_safely(name.clone()).await?;
+                } else {
+                    at.member.cordon(name.clone()).await?;
+                }
                 at.node.meta().confirmed().await
             });
             if let Ok(state) = cordoned.await {

@@ -262,11 +262,15 @@ pub(super) fn of_past_states() -> Vec<Box<dyn Workload>> {
 
 /// Like [`of_key_history`], for quotas.
 pub(super) fn of_quotas() -> Vec<Box<dyn Workload>> {
-    vec![
+    let mut workloads: Vec<Box<dyn Workload>> = vec![
         Box::new(quotas::Quotas::default()),
         Box::new(consistency::ConsistencyChecks),
         Box::new(backups::Backups::default()),
-    ]
+    ];
+    if !crate::injected_bugs::is_any() {
+        workloads.push(Box::new(shrinking::Shrinking::default()));
+    }
+    workloads
 }
 
 /// Like [`of_leases`], for watchers and restore points across reshardings.
