@@ -1,4 +1,4 @@
-//! Selects the backup or restore point to restore, and warns if the target has newer data.
+//! Selects the backup or restore point to restore. Older data than the newest needs an explicit choice.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -76,7 +76,7 @@ impl RestoreSource {
         }
     }
 
-    /// Warns if this source is not what `--newest` selects. The check never prevents a restore.
+    /// Warns if a backup is newer than this point, which the operator has chosen with `--at latest`.
     pub(super) async fn warn_of_newer_data(&self, target: &BackupTarget) {
         match self.describe_newer_data(target).await {
             Ok(None) => {}
@@ -89,29 +89,15 @@ impl RestoreSource {
         let cluster = backup::read_manifest(target, &self.backup).await?.cluster;
         let newest = Self::newest(target, Some(&cluster.to_string())).await?;
 
-        let description = match (&self.point, &newest.point) {
-            // A running cluster may have written another point since this one was selected.
-            (Some(_), Some(_)) => return Ok(None),
-            (None, None) if newest.backup == self.backup => return Ok(None),
-            (_, None) => format!("the backup {}", newest.backup),
-            (None, Some((_, point))) => format!("the restore point {}", format_time(point.time_ms)),
-        };
-        let newer = newer_by(newest.time_ms(target).await?, self.time_ms(target).await?);
+        // A running cluster may have written another point since this one was selected.
+        let (Some((_, point)), None) = (&self.point, &newest.point) else { return Ok(None) };
 
-        Ok(Some(if self.point.is_some() {
-            format!(
-                "{description} is {newer} than this point; to restore it, replace --at latest with --newest"
-            )
-        } else {
-            format!("{description} is {newer} than this backup; to restore it, add --newest")
-        }))
-    }
-
-    async fn time_ms(&self, target: &BackupTarget) -> Result<u64> {
-        match &self.point {
-            Some((_, point)) => Ok(point.time_ms),
-            None => Ok(backup::read_manifest(target, &self.backup).await?.made_ms),
-        }
+        let made_ms = backup::read_manifest(target, &newest.backup).await?.made_ms;
+        Ok(Some(format!(
+            "the backup {} is {} than this point; to restore it, replace --at latest with --newest",
+            newest.backup,
+            newer_by(made_ms, point.time_ms)
+        )))
     }
 
     /// Selects the point for `time`, among the clusters whose ids start with `cluster`.
