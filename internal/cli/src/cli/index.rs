@@ -129,7 +129,7 @@ pub(super) struct Create {
     /// Do not wait for the build; `kvstore index list` shows its progress
     #[arg(long)]
     no_wait: bool,
-    /// Accept a * in --prefix, where it matches only an asterisk
+    /// Accept a * in a --prefix that has no keys, although it matches only an asterisk
     #[arg(long, short, requires = "prefix")]
     yes: bool,
     #[command(flatten)]
@@ -150,6 +150,10 @@ impl Create {
         request.delimiter = self.delimiter.map(String::from).unwrap_or_default();
 
         let client = self.connection.client();
+        if !self.yes {
+            reject_wildcard(&client, &request.prefix).await?;
+        }
+
         let response = client.create_index(request).await;
         let is_invalid = response.as_ref().is_err_and(|it| it.code == Code::InvalidArgument);
         if is_invalid && !fields.iter().all(Field::is_plain) {
@@ -175,6 +179,23 @@ impl Create {
         object["created"] = response.created.into();
         self.form.done(output, &text, &object)
     }
+}
+
+/// Fails if `prefix` was probably meant as a pattern. A prefix that has keys is accepted, because the
+/// command that the server suggests for a query of those keys must work as it is.
+async fn reject_wildcard(client: &Client, prefix: &str) -> Result<()> {
+    let Some(why) = KeyPattern::warning_for_prefix(prefix) else { return Ok(()) };
+
+    let request = RangeRequest {
+        prefix: Some(prefix.to_owned()),
+        keys_only: true,
+        limit: Some(1),
+        ..RangeRequest::default()
+    };
+    if client.range(request).await?.items.is_empty() {
+        return Err(Error::Usage(format!("{why}, or confirm the prefix with --yes")));
+    }
+    Ok(())
 }
 
 /// Returns a prefix whose documents are a sample of those in `index`. For a pattern, that is the

@@ -105,7 +105,7 @@ fn scope(path: &[&str], line: &Invocation<'_>) -> Result<()> {
         _ => {}
     }
 
-    if matches!(path, ["quota", "set"] | ["index", "create"] | ["history", "enable"]) {
+    if matches!(path, ["quota", "set"] | ["history", "enable"]) {
         line.reject_unconfirmed("prefix", KeyPattern::warning_for_prefix)?;
     }
     Ok(())
