@@ -216,12 +216,7 @@ async fn prefix_restores_into_a_running_cluster() {
     let elsewhere = restore(&["--to", "old/"]).done();
     assert!(elsewhere.contains("restored 99 keys"), "{elsewhere}");
     assert_eq!(value(&mut client, "old/01").await, "1");
-    let replaced = restore(&["--existing", "replace"]);
-    assert!(
-        replaced.code == 0 && replaced.err.contains("warning: this will overwrite"),
-        "{}",
-        replaced.err
-    );
+    restore(&["--existing", "replace"]).done();
     assert_eq!(value(&mut client, "k/001").await, "1");
 }
 

@@ -240,7 +240,8 @@ async fn resumed_restore_of_an_earlier_release_gets_the_request_ids() {
         "INVALID_REQUEST"
     );
 
-    kvstore(&target, &["backup", "restore", place], b"").done();
+    // Earlier releases paused TTLs, and a restore that counts them starts over.
+    kvstore(&target, &["backup", "restore", place, "--pause-ttls"], b"").done();
     assert_eq!(add(&target, &["hits"], "once").await, first);
     assert_eq!(value(&target, "hits").await, "41");
 }

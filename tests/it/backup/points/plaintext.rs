@@ -87,7 +87,7 @@ async fn encrypted_node_serves_an_etcd_snapshot_only_by_choice() {
         match client.expect("it listens").snapshot(SnapshotRequest::default()).await.map(drop) {
             Ok(()) => assert!(is_served),
             Err(status) => {
-                assert!(!is_served && status.message().contains("allow-plaintext"), "{status}")
+                assert!(!is_served && status.message().contains("allow-plaintext"), "{status}");
             }
         }
         node.stop();

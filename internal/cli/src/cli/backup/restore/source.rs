@@ -117,10 +117,10 @@ impl RestoreSource {
                 "{place} has no restore points; enable them with `kvstore backup schedule --continuous 7d`, or choose a backup with --name"
             )),
             (0, Some(id)) => Some(format!(
-                "{place} has no restore points of cluster {id:?}; see `kvstore backup list`"
+                "{place} has no restore points of cluster {id:?}; see `kvstore backup list TARGET`"
             )),
             (clusters, _) => Some(format!(
-                "{place} has restore points of {clusters} clusters; select one with --cluster (see `kvstore backup list`)"
+                "{place} has restore points of {clusters} clusters; select one with --cluster (see `kvstore backup list TARGET`)"
             )),
         };
         if let Some(problem) = problem {
@@ -228,7 +228,7 @@ fn newest_backup<'a>(
     let clusters: BTreeSet<_> = backups.iter().map(|(_, manifest)| manifest.cluster).collect();
     if clusters.len() > 1 {
         return Err(Error::Failed(format!(
-            "FAILED_PRECONDITION: {} has backups of {} clusters; select one with --cluster (see `kvstore backup list`)",
+            "FAILED_PRECONDITION: {} has backups of {} clusters; select one with --cluster (see `kvstore backup list TARGET`)",
             target.show(""),
             clusters.len()
         )));
@@ -241,7 +241,7 @@ fn newest_backup<'a>(
 fn reject_unreadable<'a>(mut candidates: impl Iterator<Item = &'a BackupListing>) -> Result<()> {
     match candidates.find_map(|it| Some((&it.name, it.contents.as_ref().err()?))) {
         Some((name, error)) => Err(Error::Failed(format!(
-            "{error}; the backup {name} may have the newest data, so to restore other data, choose it with --name or --at (see `kvstore backup list`)"
+            "{error}; the backup {name} may have the newest data, so to restore other data, choose it with --name or --at (see `kvstore backup list TARGET`)"
         ))),
         None => Ok(()),
     }
