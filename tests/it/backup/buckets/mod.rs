@@ -262,6 +262,26 @@ async fn locked_bucket_is_pruned_as_its_locks_expire() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn slow_backup_renews_and_releases_its_claims_in_a_locked_bucket() {
+    for_each(&[Cloud::Google, Cloud::Azure], |site| {
+        site.bucket.store().locks_objects = true;
+        site.create_backups();
+
+        // A claim is renewed after 30 seconds.
+        site.bucket.fail_reads("tables/", ReadFault::Unavailable(Duration::from_secs(33)));
+        site.succeed("backup create TARGET");
+
+        let is_renewal = |key: &String| {
+            key.starts_with("running/") && key.split_once('.').is_some_and(|it| it.1 != "ended")
+        };
+        assert!(site.bucket.store().objects.keys().any(is_renewal));
+        assert_eq!(site.json("backup prune TARGET --keep-last 1 --yes")["postponed"], false);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn continuous_backup_adopts_new_bases_in_a_locked_bucket() {
     for_each(&CLOUDS, |site| {
         site.bucket.store().locks_objects = true;
