@@ -6,7 +6,7 @@
 
   <groupId>io.github.kvstore</groupId>
   <artifactId>kvstore-parent</artifactId>
-  <version>0.7.0</version>
+  <version>0.8.0</version>
   <packaging>pom</packaging>
 
   <name>kvstore for Java</name>

@@ -18,7 +18,7 @@
     <dependency>
       <groupId>io.github.kvstore</groupId>
       <artifactId>kvstore-spring-boot-starter</artifactId>
-      <version>0.7.0</version>
+      <version>0.8.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>

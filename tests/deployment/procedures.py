@@ -14,7 +14,7 @@ class Release(NamedTuple):
     commit: str
 
 
-LAST_RELEASE = Release("0.6.0", "8a983eeb")
+LAST_RELEASE = Release("0.7.0", "f680c77a")
 # The chart has special cases for this release, which has no controller and keeps its settings in a shared ConfigMap.
 RELEASE_0_5 = Release("0.5.0", "103adcfc")
 

@@ -7,7 +7,7 @@
   <parent>
     <groupId>io.github.kvstore</groupId>
     <artifactId>kvstore-parent</artifactId>
-    <version>0.7.0</version>
+    <version>0.8.0</version>
   </parent>
   <artifactId>kvstore-spring-boot-starter</artifactId>
 

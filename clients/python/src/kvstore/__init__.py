@@ -82,7 +82,7 @@ from kvstore.errors import (
     VersionMismatch,
 )
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 __all__ = [
     "AggregateGroup",
