@@ -261,8 +261,9 @@ type PutRequest struct {
 	// unique id for each write: a shard rejects a different write that reuses an id with
 	// INVALID_REQUEST_ID.
 	RequestId *string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
-	// Keeps the key's current TTL or lease. A missing key is created without a TTL, unless `if_exists`
-	// is set. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
+	// Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason KEY_NOT_FOUND;
+	// below cluster version 8, it is created without a TTL unless `if_exists` is set. Cannot be
+	// combined with `ttl` or `lease`. Needs cluster version 3.
 	KeepTtl bool `protobuf:"varint,7,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
 	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
 	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
@@ -1894,8 +1895,8 @@ type PutOperation struct {
 	Content isPutOperation_Content `protobuf_oneof:"content"`
 	// Seconds until the key expires, at least 1. If absent, the key does not expire.
 	Ttl *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
-	// Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
-	// Needs cluster version 3.
+	// Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire transaction
+	// with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
 	KeepTtl bool `protobuf:"varint,5,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
 	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
 	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
@@ -2655,7 +2656,7 @@ func (x *AddResult) GetVersion() uint64 {
 	return 0
 }
 
-// Selects the keys to delete.
+// Selects the keys to delete. A request needs `prefix`, or both `start_key` and `end_key`, or `all`.
 type DeleteRangeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The start of the range, inclusive. If empty, the range has no lower bound.
@@ -2663,10 +2664,13 @@ type DeleteRangeRequest struct {
 	// The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
 	// upper bound.
 	EndKey string `protobuf:"bytes,2,opt,name=end_key,json=endKey,proto3" json:"end_key,omitempty"`
-	// Restricts the range to keys with this prefix. If absent or empty, only the bounds apply.
+	// Restricts the range to keys with this prefix. If absent or empty, only the bounds apply. The
+	// bounds are whole keys, and one that does not start with the prefix returns INVALID_ARGUMENT with
+	// reason INVALID_RANGE.
 	Prefix *string `protobuf:"bytes,3,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
-	// Must be true to delete every key, when no bound or prefix is set. This prevents an empty
-	// variable in a script from wiping the store.
+	// Allows a range without a prefix to extend to the first or the last key of the store, which an
+	// empty variable in a script must not cause. The bounds that are set still apply, so `all` alone
+	// deletes every key, and `all` with `start_key` deletes every key from there.
 	All bool `protobuf:"varint,4,opt,name=all,proto3" json:"all,omitempty"`
 	// A comment for the history; see PutRequest.
 	Comment       *string `protobuf:"bytes,5,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
@@ -6853,8 +6857,11 @@ type HistoryPolicy struct {
 	// if the history has versions from cluster version 6. Absent until the policy is ready, and below
 	// cluster version 7.
 	ConsistentSinceMs *uint64 `protobuf:"varint,10,opt,name=consistent_since_ms,json=consistentSinceMs,proto3,oneof" json:"consistent_since_ms,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Identifies the policy's limits. With this value in the header `If-Match`, EnableHistory and
+	// DisableHistory fail with VERSION_MISMATCH if the policy has changed. In REST: a JSON string.
+	Revision      uint64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryPolicy) Reset() {
@@ -6953,6 +6960,13 @@ func (x *HistoryPolicy) GetGraceUntilMs() uint64 {
 func (x *HistoryPolicy) GetConsistentSinceMs() uint64 {
 	if x != nil && x.ConsistentSinceMs != nil {
 		return *x.ConsistentSinceMs
+	}
+	return 0
+}
+
+func (x *HistoryPolicy) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
 	}
 	return 0
 }
@@ -9515,7 +9529,10 @@ type Quota struct {
 	// The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string.
 	MaxKeys *uint64 `protobuf:"varint,5,opt,name=max_keys,json=maxKeys,proto3,oneof" json:"max_keys,omitempty"`
 	// True if every shard has counted its keys. Until then, the usage can be inexact.
-	Ready         bool `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
+	Ready bool `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
+	// Identifies the quota's limits. With this value in the header `If-Match`, SetQuota and DeleteQuota
+	// fail with VERSION_MISMATCH if the quota has changed. In REST: a JSON string.
+	Revision      uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9590,6 +9607,13 @@ func (x *Quota) GetReady() bool {
 		return x.Ready
 	}
 	return false
+}
+
+func (x *Quota) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // Names a quota, as SetQuotaRequest does.
@@ -10801,7 +10825,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x10DropIndexRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"-\n" +
 	"\x11DropIndexResponse\x12\x18\n" +
-	"\adropped\x18\x01 \x01(\bR\adropped\"\xa8\x03\n" +
+	"\adropped\x18\x01 \x01(\bR\adropped\"\xc4\x03\n" +
 	"\rHistoryPolicy\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
 	"\bversions\x18\x02 \x01(\rR\bversions\x12!\n" +
@@ -10815,7 +10839,8 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\tdelimiter\x18\b \x01(\tR\tdelimiter\x12)\n" +
 	"\x0egrace_until_ms\x18\t \x01(\x04H\x02R\fgraceUntilMs\x88\x01\x01\x123\n" +
 	"\x13consistent_since_ms\x18\n" +
-	" \x01(\x04H\x03R\x11consistentSinceMs\x88\x01\x01B\x0e\n" +
+	" \x01(\x04H\x03R\x11consistentSinceMs\x88\x01\x01\x12\x1a\n" +
+	"\brevision\x18\v \x01(\x04R\brevisionB\x0e\n" +
 	"\f_earliest_msB\r\n" +
 	"\v_size_bytesB\x11\n" +
 	"\x0f_grace_until_msB\x16\n" +
@@ -11050,14 +11075,15 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x10SetQuotaResponse\x12'\n" +
 	"\x05quota\x18\x01 \x01(\v2\x11.kvstore.v1.QuotaR\x05quota\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\bR\acreated\x12\x18\n" +
-	"\awarning\x18\x03 \x01(\tR\awarning\"\xda\x01\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\"\xf6\x01\n" +
 	"\x05Quota\x12\x1b\n" +
 	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x18\n" +
 	"\apattern\x18\x02 \x01(\tR\apattern\x12\x1c\n" +
 	"\tdelimiter\x18\x03 \x01(\tR\tdelimiter\x12 \n" +
 	"\tmax_bytes\x18\x04 \x01(\x04H\x01R\bmaxBytes\x88\x01\x01\x12\x1e\n" +
 	"\bmax_keys\x18\x05 \x01(\x04H\x02R\amaxKeys\x88\x01\x01\x12\x14\n" +
-	"\x05ready\x18\x06 \x01(\bR\x05readyB\t\n" +
+	"\x05ready\x18\x06 \x01(\bR\x05ready\x12\x1a\n" +
+	"\brevision\x18\a \x01(\x04R\brevisionB\t\n" +
 	"\a_prefixB\f\n" +
 	"\n" +
 	"_max_bytesB\v\n" +

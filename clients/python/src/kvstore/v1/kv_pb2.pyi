@@ -200,8 +200,9 @@ class PutRequest(google.protobuf.message.Message):
     INVALID_REQUEST_ID.
     """
     keep_ttl: builtins.bool
-    """Keeps the key's current TTL or lease. A missing key is created without a TTL, unless `if_exists`
-    is set. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
+    """Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason KEY_NOT_FOUND;
+    below cluster version 8, it is created without a TTL unless `if_exists` is set. Cannot be
+    combined with `ttl` or `lease`. Needs cluster version 3.
     """
     lease: builtins.int
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
@@ -871,8 +872,8 @@ class PutOperation(google.protobuf.message.Message):
     ttl: builtins.int
     """Seconds until the key expires, at least 1. If absent, the key does not expire."""
     keep_ttl: builtins.bool
-    """Keeps the key's current TTL or lease. Cannot be combined with `ttl` or `lease`.
-    Needs cluster version 3.
+    """Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire transaction
+    with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
     """
     lease: builtins.int
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
@@ -1162,7 +1163,7 @@ global___AddResult = AddResult
 
 @typing.final
 class DeleteRangeRequest(google.protobuf.message.Message):
-    """Selects the keys to delete."""
+    """Selects the keys to delete. A request needs `prefix`, or both `start_key` and `end_key`, or `all`."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -1178,10 +1179,14 @@ class DeleteRangeRequest(google.protobuf.message.Message):
     upper bound.
     """
     prefix: builtins.str
-    """Restricts the range to keys with this prefix. If absent or empty, only the bounds apply."""
+    """Restricts the range to keys with this prefix. If absent or empty, only the bounds apply. The
+    bounds are whole keys, and one that does not start with the prefix returns INVALID_ARGUMENT with
+    reason INVALID_RANGE.
+    """
     all: builtins.bool
-    """Must be true to delete every key, when no bound or prefix is set. This prevents an empty
-    variable in a script from wiping the store.
+    """Allows a range without a prefix to extend to the first or the last key of the store, which an
+    empty variable in a script must not cause. The bounds that are set still apply, so `all` alone
+    deletes every key, and `all` with `start_key` deletes every key from there.
     """
     comment: builtins.str
     """A comment for the history; see PutRequest."""
@@ -3067,6 +3072,7 @@ class HistoryPolicy(google.protobuf.message.Message):
     DELIMITER_FIELD_NUMBER: builtins.int
     GRACE_UNTIL_MS_FIELD_NUMBER: builtins.int
     CONSISTENT_SINCE_MS_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
     prefix: builtins.str
     """The prefix of the covered keys, or the text of `pattern` if the policy has one."""
     versions: builtins.int
@@ -3096,6 +3102,10 @@ class HistoryPolicy(google.protobuf.message.Message):
     if the history has versions from cluster version 6. Absent until the policy is ready, and below
     cluster version 7.
     """
+    revision: builtins.int
+    """Identifies the policy's limits. With this value in the header `If-Match`, EnableHistory and
+    DisableHistory fail with VERSION_MISMATCH if the policy has changed. In REST: a JSON string.
+    """
     def __init__(
         self,
         *,
@@ -3109,9 +3119,10 @@ class HistoryPolicy(google.protobuf.message.Message):
         delimiter: builtins.str = ...,
         grace_until_ms: builtins.int | None = ...,
         consistent_since_ms: builtins.int | None = ...,
+        revision: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "delimiter", b"delimiter", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "size_bytes", b"size_bytes", "versions", b"versions"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "delimiter", b"delimiter", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "revision", b"revision", "size_bytes", b"size_bytes", "versions", b"versions"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_consistent_since_ms", b"_consistent_since_ms"]) -> typing.Literal["consistent_since_ms"] | None: ...
     @typing.overload
@@ -4355,6 +4366,7 @@ class Quota(google.protobuf.message.Message):
     MAX_BYTES_FIELD_NUMBER: builtins.int
     MAX_KEYS_FIELD_NUMBER: builtins.int
     READY_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
     prefix: builtins.str
     """The prefix. Absent if the quota has a pattern."""
     pattern: builtins.str
@@ -4367,6 +4379,10 @@ class Quota(google.protobuf.message.Message):
     """The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string."""
     ready: builtins.bool
     """True if every shard has counted its keys. Until then, the usage can be inexact."""
+    revision: builtins.int
+    """Identifies the quota's limits. With this value in the header `If-Match`, SetQuota and DeleteQuota
+    fail with VERSION_MISMATCH if the quota has changed. In REST: a JSON string.
+    """
     def __init__(
         self,
         *,
@@ -4376,9 +4392,10 @@ class Quota(google.protobuf.message.Message):
         max_bytes: builtins.int | None = ...,
         max_keys: builtins.int | None = ...,
         ready: builtins.bool = ...,
+        revision: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "revision", b"revision"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_max_bytes", b"_max_bytes"]) -> typing.Literal["max_bytes"] | None: ...
     @typing.overload

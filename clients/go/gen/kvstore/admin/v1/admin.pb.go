@@ -2113,7 +2113,12 @@ func (*GetClusterSettingsRequest) Descriptor() ([]byte, []int) {
 type GetClusterSettingsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The current settings.
-	Settings      *ClusterSettings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings *ClusterSettings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	// The settings of continuous backup. Absent if it is disabled.
+	ContinuousBackup *ContinuousBackup `protobuf:"bytes,2,opt,name=continuous_backup,json=continuousBackup,proto3" json:"continuous_backup,omitempty"`
+	// Identifies both fields. With this value in the header `If-Match`, UpdateClusterSettings and
+	// SetContinuousBackup fail with VERSION_MISMATCH if a setting has changed.
+	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2153,6 +2158,20 @@ func (x *GetClusterSettingsResponse) GetSettings() *ClusterSettings {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *GetClusterSettingsResponse) GetContinuousBackup() *ContinuousBackup {
+	if x != nil {
+		return x.ContinuousBackup
+	}
+	return nil
+}
+
+func (x *GetClusterSettingsResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // Settings shared by all nodes of a cluster.
@@ -3163,7 +3182,9 @@ func (x *ReplicaCheck) GetReplacing() bool {
 type UpdateClusterSettingsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The settings after the change.
-	Settings      *ClusterSettings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	Settings *ClusterSettings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	// The revision after the change; see GetClusterSettingsResponse.
+	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3203,6 +3224,13 @@ func (x *UpdateClusterSettingsResponse) GetSettings() *ClusterSettings {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *UpdateClusterSettingsResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
 }
 
 // Requests the list of shards.
@@ -6017,7 +6045,9 @@ type RestoreMetadataRequest struct {
 	// users may not include the client.
 	End *EndRestoreRequest `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
 	// Only check `access` and the nodes' backup target, and change nothing.
-	ValidateOnly  bool `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	ValidateOnly bool `protobuf:"varint,4,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	// The credentials that must not become valid. If absent, `access` is restored as it is.
+	Revocations   *BackupRevocations `protobuf:"bytes,5,opt,name=revocations,proto3" json:"revocations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6080,18 +6110,92 @@ func (x *RestoreMetadataRequest) GetValidateOnly() bool {
 	return false
 }
 
-// The requested parts are restored.
-type RestoreMetadataResponse struct {
+func (x *RestoreMetadataRequest) GetRevocations() *BackupRevocations {
+	if x != nil {
+		return x.Revocations
+	}
+	return nil
+}
+
+// Identifies the credentials that a backed-up cluster has revoked or disabled.
+type BackupRevocations struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The nodes that have not confirmed the restored users, including nodes that are down.
-	Pending       []string `protobuf:"bytes,1,rep,name=pending,proto3" json:"pending,omitempty"`
+	// The newest known roles, users and tokens of that cluster, as in BeginBackupResponse.
+	Access string `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
+	// That cluster's id.
+	Cluster string `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	// True if the keys are restored with ordinary writes. The revocations then apply only if the users
+	// of the receiving cluster have never been changed.
+	Live          bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *BackupRevocations) Reset() {
+	*x = BackupRevocations{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupRevocations) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupRevocations) ProtoMessage() {}
+
+func (x *BackupRevocations) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupRevocations.ProtoReflect.Descriptor instead.
+func (*BackupRevocations) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *BackupRevocations) GetAccess() string {
+	if x != nil {
+		return x.Access
+	}
+	return ""
+}
+
+func (x *BackupRevocations) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *BackupRevocations) GetLive() bool {
+	if x != nil {
+		return x.Live
+	}
+	return false
+}
+
+// The requested parts are restored.
+type RestoreMetadataResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The nodes that have not confirmed the restored users, including nodes that are down.
+	Pending []string `protobuf:"bytes,1,rep,name=pending,proto3" json:"pending,omitempty"`
+	// True if the node supports `revocations`, which releases before 0.8.0 ignore.
+	SupportsRevocations bool `protobuf:"varint,2,opt,name=supports_revocations,json=supportsRevocations,proto3" json:"supports_revocations,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
 func (x *RestoreMetadataResponse) Reset() {
 	*x = RestoreMetadataResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6103,7 +6207,7 @@ func (x *RestoreMetadataResponse) String() string {
 func (*RestoreMetadataResponse) ProtoMessage() {}
 
 func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6116,7 +6220,7 @@ func (x *RestoreMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMetadataResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *RestoreMetadataResponse) GetPending() []string {
@@ -6124,6 +6228,13 @@ func (x *RestoreMetadataResponse) GetPending() []string {
 		return x.Pending
 	}
 	return nil
+}
+
+func (x *RestoreMetadataResponse) GetSupportsRevocations() bool {
+	if x != nil {
+		return x.SupportsRevocations
+	}
+	return false
 }
 
 // Requests the slowest recent calls.
@@ -6135,7 +6246,7 @@ type ListSlowRequest struct {
 
 func (x *ListSlowRequest) Reset() {
 	*x = ListSlowRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6147,7 +6258,7 @@ func (x *ListSlowRequest) String() string {
 func (*ListSlowRequest) ProtoMessage() {}
 
 func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6160,7 +6271,7 @@ func (x *ListSlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowRequest.ProtoReflect.Descriptor instead.
 func (*ListSlowRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 // The slowest calls.
@@ -6176,7 +6287,7 @@ type ListSlowResponse struct {
 
 func (x *ListSlowResponse) Reset() {
 	*x = ListSlowResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6188,7 +6299,7 @@ func (x *ListSlowResponse) String() string {
 func (*ListSlowResponse) ProtoMessage() {}
 
 func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6201,7 +6312,7 @@ func (x *ListSlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlowResponse.ProtoReflect.Descriptor instead.
 func (*ListSlowResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ListSlowResponse) GetNode() string {
@@ -6244,7 +6355,7 @@ type SlowCall struct {
 
 func (x *SlowCall) Reset() {
 	*x = SlowCall{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6256,7 +6367,7 @@ func (x *SlowCall) String() string {
 func (*SlowCall) ProtoMessage() {}
 
 func (x *SlowCall) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6269,7 +6380,7 @@ func (x *SlowCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowCall.ProtoReflect.Descriptor instead.
 func (*SlowCall) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *SlowCall) GetOp() string {
@@ -6345,7 +6456,7 @@ type WriteStages struct {
 
 func (x *WriteStages) Reset() {
 	*x = WriteStages{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6357,7 +6468,7 @@ func (x *WriteStages) String() string {
 func (*WriteStages) ProtoMessage() {}
 
 func (x *WriteStages) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6370,7 +6481,7 @@ func (x *WriteStages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteStages.ProtoReflect.Descriptor instead.
 func (*WriteStages) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *WriteStages) GetQueueSeconds() float64 {
@@ -6412,7 +6523,7 @@ type EchoRequest struct {
 
 func (x *EchoRequest) Reset() {
 	*x = EchoRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6424,7 +6535,7 @@ func (x *EchoRequest) String() string {
 func (*EchoRequest) ProtoMessage() {}
 
 func (x *EchoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6437,7 +6548,7 @@ func (x *EchoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoRequest.ProtoReflect.Descriptor instead.
 func (*EchoRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *EchoRequest) GetPayload() []byte {
@@ -6458,7 +6569,7 @@ type EchoResponse struct {
 
 func (x *EchoResponse) Reset() {
 	*x = EchoResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6470,7 +6581,7 @@ func (x *EchoResponse) String() string {
 func (*EchoResponse) ProtoMessage() {}
 
 func (x *EchoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6483,7 +6594,7 @@ func (x *EchoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoResponse.ProtoReflect.Descriptor instead.
 func (*EchoResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *EchoResponse) GetPayload() []byte {
@@ -6506,7 +6617,7 @@ type EchoStreamRequest struct {
 
 func (x *EchoStreamRequest) Reset() {
 	*x = EchoStreamRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6518,7 +6629,7 @@ func (x *EchoStreamRequest) String() string {
 func (*EchoStreamRequest) ProtoMessage() {}
 
 func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6531,7 +6642,7 @@ func (x *EchoStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamRequest.ProtoReflect.Descriptor instead.
 func (*EchoStreamRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *EchoStreamRequest) GetId() uint64 {
@@ -6561,7 +6672,7 @@ type EchoStreamResponse struct {
 
 func (x *EchoStreamResponse) Reset() {
 	*x = EchoStreamResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6573,7 +6684,7 @@ func (x *EchoStreamResponse) String() string {
 func (*EchoStreamResponse) ProtoMessage() {}
 
 func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6586,7 +6697,7 @@ func (x *EchoStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EchoStreamResponse.ProtoReflect.Descriptor instead.
 func (*EchoStreamResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *EchoStreamResponse) GetId() uint64 {
@@ -6612,7 +6723,7 @@ type WhoAmIRequest struct {
 
 func (x *WhoAmIRequest) Reset() {
 	*x = WhoAmIRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6624,7 +6735,7 @@ func (x *WhoAmIRequest) String() string {
 func (*WhoAmIRequest) ProtoMessage() {}
 
 func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6637,7 +6748,7 @@ func (x *WhoAmIRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIRequest.ProtoReflect.Descriptor instead.
 func (*WhoAmIRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 // The client's identity and permissions.
@@ -6664,7 +6775,7 @@ type WhoAmIResponse struct {
 
 func (x *WhoAmIResponse) Reset() {
 	*x = WhoAmIResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6676,7 +6787,7 @@ func (x *WhoAmIResponse) String() string {
 func (*WhoAmIResponse) ProtoMessage() {}
 
 func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6689,7 +6800,7 @@ func (x *WhoAmIResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoAmIResponse.ProtoReflect.Descriptor instead.
 func (*WhoAmIResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *WhoAmIResponse) GetUser() string {
@@ -6750,7 +6861,7 @@ type GetAccessRequest struct {
 
 func (x *GetAccessRequest) Reset() {
 	*x = GetAccessRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6762,7 +6873,7 @@ func (x *GetAccessRequest) String() string {
 func (*GetAccessRequest) ProtoMessage() {}
 
 func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6775,7 +6886,7 @@ func (x *GetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 // Roles, users and tokens.
@@ -6793,7 +6904,7 @@ type GetAccessResponse struct {
 
 func (x *GetAccessResponse) Reset() {
 	*x = GetAccessResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6805,7 +6916,7 @@ func (x *GetAccessResponse) String() string {
 func (*GetAccessResponse) ProtoMessage() {}
 
 func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6818,7 +6929,7 @@ func (x *GetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessResponse.ProtoReflect.Descriptor instead.
 func (*GetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *GetAccessResponse) GetRoles() []*Role {
@@ -6856,7 +6967,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6868,7 +6979,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6881,7 +6992,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Change) GetBy() string {
@@ -6917,7 +7028,7 @@ type Role struct {
 
 func (x *Role) Reset() {
 	*x = Role{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6929,7 +7040,7 @@ func (x *Role) String() string {
 func (*Role) ProtoMessage() {}
 
 func (x *Role) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6942,7 +7053,7 @@ func (x *Role) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Role.ProtoReflect.Descriptor instead.
 func (*Role) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Role) GetName() string {
@@ -7004,7 +7115,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7016,7 +7127,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7029,7 +7140,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *User) GetName() string {
@@ -7098,7 +7209,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7110,7 +7221,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7123,7 +7234,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Token) GetId() string {
@@ -7171,7 +7282,7 @@ type SetRoleRequest struct {
 
 func (x *SetRoleRequest) Reset() {
 	*x = SetRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7183,7 +7294,7 @@ func (x *SetRoleRequest) String() string {
 func (*SetRoleRequest) ProtoMessage() {}
 
 func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7196,7 +7307,7 @@ func (x *SetRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SetRoleRequest) GetName() string {
@@ -7238,7 +7349,7 @@ type SetRoleResponse struct {
 
 func (x *SetRoleResponse) Reset() {
 	*x = SetRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7250,7 +7361,7 @@ func (x *SetRoleResponse) String() string {
 func (*SetRoleResponse) ProtoMessage() {}
 
 func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7263,7 +7374,7 @@ func (x *SetRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleResponse.ProtoReflect.Descriptor instead.
 func (*SetRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SetRoleResponse) GetPending() []string {
@@ -7284,7 +7395,7 @@ type DeleteRoleRequest struct {
 
 func (x *DeleteRoleRequest) Reset() {
 	*x = DeleteRoleRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7296,7 +7407,7 @@ func (x *DeleteRoleRequest) String() string {
 func (*DeleteRoleRequest) ProtoMessage() {}
 
 func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7309,7 +7420,7 @@ func (x *DeleteRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRoleRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *DeleteRoleRequest) GetName() string {
@@ -7332,7 +7443,7 @@ type DeleteRoleResponse struct {
 
 func (x *DeleteRoleResponse) Reset() {
 	*x = DeleteRoleResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7344,7 +7455,7 @@ func (x *DeleteRoleResponse) String() string {
 func (*DeleteRoleResponse) ProtoMessage() {}
 
 func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7357,7 +7468,7 @@ func (x *DeleteRoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRoleResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRoleResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *DeleteRoleResponse) GetDeleted() bool {
@@ -7385,7 +7496,7 @@ type Names struct {
 
 func (x *Names) Reset() {
 	*x = Names{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7397,7 +7508,7 @@ func (x *Names) String() string {
 func (*Names) ProtoMessage() {}
 
 func (x *Names) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7410,7 +7521,7 @@ func (x *Names) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Names.ProtoReflect.Descriptor instead.
 func (*Names) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Names) GetNames() []string {
@@ -7446,7 +7557,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7458,7 +7569,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7471,7 +7582,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -7541,7 +7652,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7553,7 +7664,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7566,7 +7677,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetUserResponse) GetPending() []string {
@@ -7589,7 +7700,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7601,7 +7712,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7614,7 +7725,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -7644,7 +7755,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7656,7 +7767,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7669,7 +7780,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DeleteUserResponse) GetDeleted() bool {
@@ -7702,7 +7813,7 @@ type AddTokenRequest struct {
 
 func (x *AddTokenRequest) Reset() {
 	*x = AddTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7714,7 +7825,7 @@ func (x *AddTokenRequest) String() string {
 func (*AddTokenRequest) ProtoMessage() {}
 
 func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7727,7 +7838,7 @@ func (x *AddTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenRequest.ProtoReflect.Descriptor instead.
 func (*AddTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *AddTokenRequest) GetUser() string {
@@ -7764,7 +7875,7 @@ type AddTokenResponse struct {
 
 func (x *AddTokenResponse) Reset() {
 	*x = AddTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7776,7 +7887,7 @@ func (x *AddTokenResponse) String() string {
 func (*AddTokenResponse) ProtoMessage() {}
 
 func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7789,7 +7900,7 @@ func (x *AddTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTokenResponse.ProtoReflect.Descriptor instead.
 func (*AddTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *AddTokenResponse) GetId() string {
@@ -7817,7 +7928,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7829,7 +7940,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7842,7 +7953,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *DeleteTokenRequest) GetId() string {
@@ -7865,7 +7976,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7877,7 +7988,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7890,7 +8001,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *DeleteTokenResponse) GetDeleted() bool {
@@ -7923,7 +8034,7 @@ type GetClusterHealthRequest struct {
 
 func (x *GetClusterHealthRequest) Reset() {
 	*x = GetClusterHealthRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7935,7 +8046,7 @@ func (x *GetClusterHealthRequest) String() string {
 func (*GetClusterHealthRequest) ProtoMessage() {}
 
 func (x *GetClusterHealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7948,7 +8059,7 @@ func (x *GetClusterHealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterHealthRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *GetClusterHealthRequest) GetAllLinks() bool {
@@ -8001,7 +8112,7 @@ type GetClusterHealthResponse struct {
 
 func (x *GetClusterHealthResponse) Reset() {
 	*x = GetClusterHealthResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8013,7 +8124,7 @@ func (x *GetClusterHealthResponse) String() string {
 func (*GetClusterHealthResponse) ProtoMessage() {}
 
 func (x *GetClusterHealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8026,7 +8137,7 @@ func (x *GetClusterHealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterHealthResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterHealthResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *GetClusterHealthResponse) GetNodes() []*NodeHealth {
@@ -8117,7 +8228,7 @@ type Resharding struct {
 
 func (x *Resharding) Reset() {
 	*x = Resharding{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8129,7 +8240,7 @@ func (x *Resharding) String() string {
 func (*Resharding) ProtoMessage() {}
 
 func (x *Resharding) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8142,7 +8253,7 @@ func (x *Resharding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resharding.ProtoReflect.Descriptor instead.
 func (*Resharding) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Resharding) GetShards() uint32 {
@@ -8207,7 +8318,7 @@ type ShardRecommendation struct {
 
 func (x *ShardRecommendation) Reset() {
 	*x = ShardRecommendation{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8219,7 +8330,7 @@ func (x *ShardRecommendation) String() string {
 func (*ShardRecommendation) ProtoMessage() {}
 
 func (x *ShardRecommendation) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8232,7 +8343,7 @@ func (x *ShardRecommendation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardRecommendation.ProtoReflect.Descriptor instead.
 func (*ShardRecommendation) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *ShardRecommendation) GetShards() uint32 {
@@ -8291,7 +8402,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8303,7 +8414,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8316,7 +8427,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *NodeHealth) GetId() string {
@@ -8432,7 +8543,7 @@ type PeerLink struct {
 
 func (x *PeerLink) Reset() {
 	*x = PeerLink{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8444,7 +8555,7 @@ func (x *PeerLink) String() string {
 func (*PeerLink) ProtoMessage() {}
 
 func (x *PeerLink) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8457,7 +8568,7 @@ func (x *PeerLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
 func (*PeerLink) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *PeerLink) GetPeer() string {
@@ -8481,18 +8592,221 @@ func (x *PeerLink) GetRoundTripSeconds() float64 {
 	return 0
 }
 
+// The keys of a new history policy.
+type PredictHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See EnableHistoryRequest.
+	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// See EnableHistoryRequest.
+	Pattern string `protobuf:"bytes,2,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// See EnableHistoryRequest.
+	Delimiter     string `protobuf:"bytes,3,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PredictHistoryRequest) Reset() {
+	*x = PredictHistoryRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PredictHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PredictHistoryRequest) ProtoMessage() {}
+
+func (x *PredictHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PredictHistoryRequest.ProtoReflect.Descriptor instead.
+func (*PredictHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+}
+
+func (x *PredictHistoryRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *PredictHistoryRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *PredictHistoryRequest) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+// The tenants that a new history policy would block. Empty if the policy exists.
+type PredictHistoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first 100 of the tenants.
+	Tenants []*BlockedTenant `protobuf:"bytes,1,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	// The number of tenants.
+	Count uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// False if the time did not suffice to examine every tenant.
+	Complete      bool `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PredictHistoryResponse) Reset() {
+	*x = PredictHistoryResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PredictHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PredictHistoryResponse) ProtoMessage() {}
+
+func (x *PredictHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PredictHistoryResponse.ProtoReflect.Descriptor instead.
+func (*PredictHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+}
+
+func (x *PredictHistoryResponse) GetTenants() []*BlockedTenant {
+	if x != nil {
+		return x.Tenants
+	}
+	return nil
+}
+
+func (x *PredictHistoryResponse) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *PredictHistoryResponse) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+// A tenant that would be at or above its byte limit.
+type BlockedTenant struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix of the tenant's keys.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The tenant's current bytes.
+	Bytes uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The tenant's estimated bytes with the history.
+	PredictedBytes uint64 `protobuf:"varint,3,opt,name=predicted_bytes,json=predictedBytes,proto3" json:"predicted_bytes,omitempty"`
+	// The tenant's limit.
+	MaxBytes      uint64 `protobuf:"varint,4,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BlockedTenant) Reset() {
+	*x = BlockedTenant{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BlockedTenant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BlockedTenant) ProtoMessage() {}
+
+func (x *BlockedTenant) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BlockedTenant.ProtoReflect.Descriptor instead.
+func (*BlockedTenant) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+}
+
+func (x *BlockedTenant) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *BlockedTenant) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *BlockedTenant) GetPredictedBytes() uint64 {
+	if x != nil {
+		return x.PredictedBytes
+	}
+	return 0
+}
+
+func (x *BlockedTenant) GetMaxBytes() uint64 {
+	if x != nil {
+		return x.MaxBytes
+	}
+	return 0
+}
+
 // Identifies a node to cordon.
 type CordonNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's id.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Cordons the node even if stopping it would leave a group without a quorum.
+	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CordonNodeRequest) Reset() {
 	*x = CordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8504,7 +8818,7 @@ func (x *CordonNodeRequest) String() string {
 func (*CordonNodeRequest) ProtoMessage() {}
 
 func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8517,7 +8831,7 @@ func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*CordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *CordonNodeRequest) GetId() string {
@@ -8527,16 +8841,26 @@ func (x *CordonNodeRequest) GetId() string {
 	return ""
 }
 
+func (x *CordonNodeRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 // The node is cordoned, and is transferring its leaderships.
 type CordonNodeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if every group keeps its quorum without the node. False with `force`, and from releases up
+	// to 0.7.0, which do not check that.
+	SafeToStop    bool `protobuf:"varint,1,opt,name=safe_to_stop,json=safeToStop,proto3" json:"safe_to_stop,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CordonNodeResponse) Reset() {
 	*x = CordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8548,7 +8872,7 @@ func (x *CordonNodeResponse) String() string {
 func (*CordonNodeResponse) ProtoMessage() {}
 
 func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8561,7 +8885,14 @@ func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*CordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+}
+
+func (x *CordonNodeResponse) GetSafeToStop() bool {
+	if x != nil {
+		return x.SafeToStop
+	}
+	return false
 }
 
 // Identifies a node to uncordon.
@@ -8575,7 +8906,7 @@ type UncordonNodeRequest struct {
 
 func (x *UncordonNodeRequest) Reset() {
 	*x = UncordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8587,7 +8918,7 @@ func (x *UncordonNodeRequest) String() string {
 func (*UncordonNodeRequest) ProtoMessage() {}
 
 func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8600,7 +8931,7 @@ func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*UncordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *UncordonNodeRequest) GetId() string {
@@ -8619,7 +8950,7 @@ type UncordonNodeResponse struct {
 
 func (x *UncordonNodeResponse) Reset() {
 	*x = UncordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8631,7 +8962,7 @@ func (x *UncordonNodeResponse) String() string {
 func (*UncordonNodeResponse) ProtoMessage() {}
 
 func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8644,7 +8975,7 @@ func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*UncordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 // Cancels the running split.
@@ -8656,7 +8987,7 @@ type CancelSplitRequest struct {
 
 func (x *CancelSplitRequest) Reset() {
 	*x = CancelSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8668,7 +8999,7 @@ func (x *CancelSplitRequest) String() string {
 func (*CancelSplitRequest) ProtoMessage() {}
 
 func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8681,7 +9012,7 @@ func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitRequest.ProtoReflect.Descriptor instead.
 func (*CancelSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 // The cluster keeps its shard count, and no resharding is running.
@@ -8695,7 +9026,7 @@ type CancelSplitResponse struct {
 
 func (x *CancelSplitResponse) Reset() {
 	*x = CancelSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8707,7 +9038,7 @@ func (x *CancelSplitResponse) String() string {
 func (*CancelSplitResponse) ProtoMessage() {}
 
 func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8720,7 +9051,7 @@ func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitResponse.ProtoReflect.Descriptor instead.
 func (*CancelSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *CancelSplitResponse) GetCancelled() bool {
@@ -8746,7 +9077,7 @@ type RevokeLeasesRequest struct {
 
 func (x *RevokeLeasesRequest) Reset() {
 	*x = RevokeLeasesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8758,7 +9089,7 @@ func (x *RevokeLeasesRequest) String() string {
 func (*RevokeLeasesRequest) ProtoMessage() {}
 
 func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8771,7 +9102,7 @@ func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesRequest.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *RevokeLeasesRequest) GetOwner() string {
@@ -8808,7 +9139,7 @@ type RevokeLeasesResponse struct {
 
 func (x *RevokeLeasesResponse) Reset() {
 	*x = RevokeLeasesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8820,7 +9151,7 @@ func (x *RevokeLeasesResponse) String() string {
 func (*RevokeLeasesResponse) ProtoMessage() {}
 
 func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8833,7 +9164,7 @@ func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesResponse.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *RevokeLeasesResponse) GetLeases() uint64 {
@@ -8863,7 +9194,7 @@ type ContinuousBackup struct {
 
 func (x *ContinuousBackup) Reset() {
 	*x = ContinuousBackup{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8875,7 +9206,7 @@ func (x *ContinuousBackup) String() string {
 func (*ContinuousBackup) ProtoMessage() {}
 
 func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8888,7 +9219,7 @@ func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
 func (*ContinuousBackup) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ContinuousBackup) GetRetentionSeconds() uint32 {
@@ -8909,14 +9240,16 @@ func (x *ContinuousBackup) GetIntervalSeconds() uint32 {
 type GetContinuousBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If true, the node does not read its backup target, and `windows` is empty.
-	SettingsOnly  bool `protobuf:"varint,1,opt,name=settings_only,json=settingsOnly,proto3" json:"settings_only,omitempty"`
+	SettingsOnly bool `protobuf:"varint,1,opt,name=settings_only,json=settingsOnly,proto3" json:"settings_only,omitempty"`
+	// The time for `point_before_ms`, in milliseconds since the Unix epoch.
+	BeforeMs      uint64 `protobuf:"varint,2,opt,name=before_ms,json=beforeMs,proto3" json:"before_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetContinuousBackupRequest) Reset() {
 	*x = GetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8928,7 +9261,7 @@ func (x *GetContinuousBackupRequest) String() string {
 func (*GetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8941,7 +9274,7 @@ func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *GetContinuousBackupRequest) GetSettingsOnly() bool {
@@ -8949,6 +9282,13 @@ func (x *GetContinuousBackupRequest) GetSettingsOnly() bool {
 		return x.SettingsOnly
 	}
 	return false
+}
+
+func (x *GetContinuousBackupRequest) GetBeforeMs() uint64 {
+	if x != nil {
+		return x.BeforeMs
+	}
+	return 0
 }
 
 // The status of continuous backup.
@@ -8964,14 +9304,16 @@ type GetContinuousBackupResponse struct {
 	// The reason why no new restore points are being written. Empty if there is no known problem.
 	ArchiverError string `protobuf:"bytes,4,opt,name=archiver_error,json=archiverError,proto3" json:"archiver_error,omitempty"`
 	// The gaps between the periods in `windows`, oldest first.
-	Gaps          []*RestoreGap `protobuf:"bytes,5,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Gaps []*RestoreGap `protobuf:"bytes,5,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// The time of the last restorable point before `before_ms`, or 0 if there is none.
+	PointBeforeMs uint64 `protobuf:"varint,6,opt,name=point_before_ms,json=pointBeforeMs,proto3" json:"point_before_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetContinuousBackupResponse) Reset() {
 	*x = GetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8983,7 +9325,7 @@ func (x *GetContinuousBackupResponse) String() string {
 func (*GetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8996,7 +9338,7 @@ func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *GetContinuousBackupResponse) GetSettings() *ContinuousBackup {
@@ -9034,6 +9376,13 @@ func (x *GetContinuousBackupResponse) GetGaps() []*RestoreGap {
 	return nil
 }
 
+func (x *GetContinuousBackupResponse) GetPointBeforeMs() uint64 {
+	if x != nil {
+		return x.PointBeforeMs
+	}
+	return 0
+}
+
 // A period between two restorable windows.
 type RestoreGap struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9050,7 +9399,7 @@ type RestoreGap struct {
 
 func (x *RestoreGap) Reset() {
 	*x = RestoreGap{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9062,7 +9411,7 @@ func (x *RestoreGap) String() string {
 func (*RestoreGap) ProtoMessage() {}
 
 func (x *RestoreGap) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9075,7 +9424,7 @@ func (x *RestoreGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreGap.ProtoReflect.Descriptor instead.
 func (*RestoreGap) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *RestoreGap) GetFromMs() uint64 {
@@ -9114,7 +9463,7 @@ type RestorableWindow struct {
 
 func (x *RestorableWindow) Reset() {
 	*x = RestorableWindow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9126,7 +9475,7 @@ func (x *RestorableWindow) String() string {
 func (*RestorableWindow) ProtoMessage() {}
 
 func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9139,7 +9488,7 @@ func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorableWindow.ProtoReflect.Descriptor instead.
 func (*RestorableWindow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *RestorableWindow) GetFirstMs() uint64 {
@@ -9174,7 +9523,7 @@ type SetContinuousBackupRequest struct {
 
 func (x *SetContinuousBackupRequest) Reset() {
 	*x = SetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9186,7 +9535,7 @@ func (x *SetContinuousBackupRequest) String() string {
 func (*SetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9199,7 +9548,7 @@ func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SetContinuousBackupRequest) GetSettings() *ContinuousBackup {
@@ -9218,7 +9567,7 @@ type SetContinuousBackupResponse struct {
 
 func (x *SetContinuousBackupResponse) Reset() {
 	*x = SetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9230,7 +9579,7 @@ func (x *SetContinuousBackupResponse) String() string {
 func (*SetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9243,7 +9592,7 @@ func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 // Selects events.
@@ -9261,7 +9610,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9273,7 +9622,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9286,7 +9635,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *ListEventsRequest) GetLimit() uint32 {
@@ -9325,7 +9674,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9337,7 +9686,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9350,7 +9699,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
@@ -9398,7 +9747,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9410,7 +9759,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9423,7 +9772,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *ClusterEvent) GetTimeMs() uint64 {
@@ -9487,7 +9836,7 @@ type RecordRestoreRequest struct {
 
 func (x *RecordRestoreRequest) Reset() {
 	*x = RecordRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9499,7 +9848,7 @@ func (x *RecordRestoreRequest) String() string {
 func (*RecordRestoreRequest) ProtoMessage() {}
 
 func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9512,7 +9861,7 @@ func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreRequest.ProtoReflect.Descriptor instead.
 func (*RecordRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *RecordRestoreRequest) GetSource() string {
@@ -9559,7 +9908,7 @@ type RecordRestoreResponse struct {
 
 func (x *RecordRestoreResponse) Reset() {
 	*x = RecordRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9571,7 +9920,7 @@ func (x *RecordRestoreResponse) String() string {
 func (*RecordRestoreResponse) ProtoMessage() {}
 
 func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9584,7 +9933,7 @@ func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreResponse.ProtoReflect.Descriptor instead.
 func (*RecordRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 // An automatic split that has not begun.
@@ -9610,7 +9959,7 @@ type PendingSplit struct {
 
 func (x *PendingSplit) Reset() {
 	*x = PendingSplit{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9622,7 +9971,7 @@ func (x *PendingSplit) String() string {
 func (*PendingSplit) ProtoMessage() {}
 
 func (x *PendingSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9635,7 +9984,7 @@ func (x *PendingSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingSplit.ProtoReflect.Descriptor instead.
 func (*PendingSplit) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *PendingSplit) GetShards() uint32 {
@@ -9699,7 +10048,7 @@ type PostponeSplitRequest struct {
 
 func (x *PostponeSplitRequest) Reset() {
 	*x = PostponeSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9711,7 +10060,7 @@ func (x *PostponeSplitRequest) String() string {
 func (*PostponeSplitRequest) ProtoMessage() {}
 
 func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9724,7 +10073,7 @@ func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitRequest.ProtoReflect.Descriptor instead.
 func (*PostponeSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *PostponeSplitRequest) GetSeconds() uint32 {
@@ -9745,7 +10094,7 @@ type PostponeSplitResponse struct {
 
 func (x *PostponeSplitResponse) Reset() {
 	*x = PostponeSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9757,7 +10106,7 @@ func (x *PostponeSplitResponse) String() string {
 func (*PostponeSplitResponse) ProtoMessage() {}
 
 func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9770,7 +10119,7 @@ func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitResponse.ProtoReflect.Descriptor instead.
 func (*PostponeSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *PostponeSplitResponse) GetUntilMs() uint64 {
@@ -9793,7 +10142,7 @@ type PredictSplitRequest struct {
 
 func (x *PredictSplitRequest) Reset() {
 	*x = PredictSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9805,7 +10154,7 @@ func (x *PredictSplitRequest) String() string {
 func (*PredictSplitRequest) ProtoMessage() {}
 
 func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9818,7 +10167,7 @@ func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitRequest.ProtoReflect.Descriptor instead.
 func (*PredictSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *PredictSplitRequest) GetShards() uint32 {
@@ -9860,7 +10209,7 @@ type PredictSplitResponse struct {
 
 func (x *PredictSplitResponse) Reset() {
 	*x = PredictSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9872,7 +10221,7 @@ func (x *PredictSplitResponse) String() string {
 func (*PredictSplitResponse) ProtoMessage() {}
 
 func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9885,7 +10234,7 @@ func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitResponse.ProtoReflect.Descriptor instead.
 func (*PredictSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *PredictSplitResponse) GetShards() []*PredictedShard {
@@ -9955,7 +10304,7 @@ type SplitDiskSpace struct {
 
 func (x *SplitDiskSpace) Reset() {
 	*x = SplitDiskSpace{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9967,7 +10316,7 @@ func (x *SplitDiskSpace) String() string {
 func (*SplitDiskSpace) ProtoMessage() {}
 
 func (x *SplitDiskSpace) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9980,7 +10329,7 @@ func (x *SplitDiskSpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitDiskSpace.ProtoReflect.Descriptor instead.
 func (*SplitDiskSpace) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *SplitDiskSpace) GetNode() string {
@@ -10024,7 +10373,7 @@ type PredictedShard struct {
 
 func (x *PredictedShard) Reset() {
 	*x = PredictedShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10036,7 +10385,7 @@ func (x *PredictedShard) String() string {
 func (*PredictedShard) ProtoMessage() {}
 
 func (x *PredictedShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10049,7 +10398,7 @@ func (x *PredictedShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictedShard.ProtoReflect.Descriptor instead.
 func (*PredictedShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *PredictedShard) GetKeys() uint64 {
@@ -10075,7 +10424,7 @@ type GetEtcdModeRequest struct {
 
 func (x *GetEtcdModeRequest) Reset() {
 	*x = GetEtcdModeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10087,7 +10436,7 @@ func (x *GetEtcdModeRequest) String() string {
 func (*GetEtcdModeRequest) ProtoMessage() {}
 
 func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10100,7 +10449,7 @@ func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeRequest.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 // The cluster's mode. In an ordinary cluster, all fields have their default values.
@@ -10127,7 +10476,7 @@ type GetEtcdModeResponse struct {
 
 func (x *GetEtcdModeResponse) Reset() {
 	*x = GetEtcdModeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10139,7 +10488,7 @@ func (x *GetEtcdModeResponse) String() string {
 func (*GetEtcdModeResponse) ProtoMessage() {}
 
 func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10152,7 +10501,7 @@ func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeResponse.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *GetEtcdModeResponse) GetEnabled() bool {
@@ -10224,7 +10573,7 @@ type LoadEtcdRowsRequest struct {
 
 func (x *LoadEtcdRowsRequest) Reset() {
 	*x = LoadEtcdRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10236,7 +10585,7 @@ func (x *LoadEtcdRowsRequest) String() string {
 func (*LoadEtcdRowsRequest) ProtoMessage() {}
 
 func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10249,7 +10598,7 @@ func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *LoadEtcdRowsRequest) GetRun() uint64 {
@@ -10303,7 +10652,7 @@ type LoadedEtcdRow struct {
 
 func (x *LoadedEtcdRow) Reset() {
 	*x = LoadedEtcdRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10315,7 +10664,7 @@ func (x *LoadedEtcdRow) String() string {
 func (*LoadedEtcdRow) ProtoMessage() {}
 
 func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10328,7 +10677,7 @@ func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdRow.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *LoadedEtcdRow) GetRow() *LoadedRow {
@@ -10365,7 +10714,7 @@ type LoadEtcdRowsResponse struct {
 
 func (x *LoadEtcdRowsResponse) Reset() {
 	*x = LoadEtcdRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10377,7 +10726,7 @@ func (x *LoadEtcdRowsResponse) String() string {
 func (*LoadEtcdRowsResponse) ProtoMessage() {}
 
 func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10390,7 +10739,7 @@ func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *LoadEtcdRowsResponse) GetFirstRevision() uint64 {
@@ -10422,7 +10771,7 @@ type VerifyMigrationRequest struct {
 
 func (x *VerifyMigrationRequest) Reset() {
 	*x = VerifyMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10434,7 +10783,7 @@ func (x *VerifyMigrationRequest) String() string {
 func (*VerifyMigrationRequest) ProtoMessage() {}
 
 func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10447,7 +10796,7 @@ func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationRequest.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *VerifyMigrationRequest) GetRun() uint64 {
@@ -10484,7 +10833,7 @@ type VerifyMigrationResponse struct {
 
 func (x *VerifyMigrationResponse) Reset() {
 	*x = VerifyMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10496,7 +10845,7 @@ func (x *VerifyMigrationResponse) String() string {
 func (*VerifyMigrationResponse) ProtoMessage() {}
 
 func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10509,7 +10858,7 @@ func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationResponse.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *VerifyMigrationResponse) GetDifference() string {
@@ -10545,7 +10894,7 @@ type EndMigrationRequest struct {
 
 func (x *EndMigrationRequest) Reset() {
 	*x = EndMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10557,7 +10906,7 @@ func (x *EndMigrationRequest) String() string {
 func (*EndMigrationRequest) ProtoMessage() {}
 
 func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10570,7 +10919,7 @@ func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationRequest.ProtoReflect.Descriptor instead.
 func (*EndMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *EndMigrationRequest) GetRun() uint64 {
@@ -10610,7 +10959,7 @@ type EndMigrationResponse struct {
 
 func (x *EndMigrationResponse) Reset() {
 	*x = EndMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10622,7 +10971,7 @@ func (x *EndMigrationResponse) String() string {
 func (*EndMigrationResponse) ProtoMessage() {}
 
 func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10635,7 +10984,7 @@ func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationResponse.ProtoReflect.Descriptor instead.
 func (*EndMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 // Consecutive revisions of etcd, which clients can read and watch after the migration. The replay
@@ -10652,7 +11001,7 @@ type LoadedEtcdHistory struct {
 
 func (x *LoadedEtcdHistory) Reset() {
 	*x = LoadedEtcdHistory{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10664,7 +11013,7 @@ func (x *LoadedEtcdHistory) String() string {
 func (*LoadedEtcdHistory) ProtoMessage() {}
 
 func (x *LoadedEtcdHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10677,7 +11026,7 @@ func (x *LoadedEtcdHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdHistory.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdHistory) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *LoadedEtcdHistory) GetEvents() []*LoadedEtcdRow {
@@ -10707,7 +11056,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10719,7 +11068,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10732,7 +11081,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *SetPasswordRequest) GetUser() string {
@@ -10760,7 +11109,7 @@ type SetPasswordResponse struct {
 
 func (x *SetPasswordResponse) Reset() {
 	*x = SetPasswordResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10772,7 +11121,7 @@ func (x *SetPasswordResponse) String() string {
 func (*SetPasswordResponse) ProtoMessage() {}
 
 func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10785,7 +11134,7 @@ func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordResponse.ProtoReflect.Descriptor instead.
 func (*SetPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *SetPasswordResponse) GetPending() []string {
@@ -10806,7 +11155,7 @@ type DeletePasswordRequest struct {
 
 func (x *DeletePasswordRequest) Reset() {
 	*x = DeletePasswordRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10818,7 +11167,7 @@ func (x *DeletePasswordRequest) String() string {
 func (*DeletePasswordRequest) ProtoMessage() {}
 
 func (x *DeletePasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10831,7 +11180,7 @@ func (x *DeletePasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePasswordRequest.ProtoReflect.Descriptor instead.
 func (*DeletePasswordRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *DeletePasswordRequest) GetUser() string {
@@ -10854,7 +11203,7 @@ type DeletePasswordResponse struct {
 
 func (x *DeletePasswordResponse) Reset() {
 	*x = DeletePasswordResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10866,7 +11215,7 @@ func (x *DeletePasswordResponse) String() string {
 func (*DeletePasswordResponse) ProtoMessage() {}
 
 func (x *DeletePasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10879,7 +11228,7 @@ func (x *DeletePasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePasswordResponse.ProtoReflect.Descriptor instead.
 func (*DeletePasswordResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *DeletePasswordResponse) GetDeleted() bool {
@@ -10905,7 +11254,7 @@ type ListPasswordsRequest struct {
 
 func (x *ListPasswordsRequest) Reset() {
 	*x = ListPasswordsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10917,7 +11266,7 @@ func (x *ListPasswordsRequest) String() string {
 func (*ListPasswordsRequest) ProtoMessage() {}
 
 func (x *ListPasswordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10930,7 +11279,7 @@ func (x *ListPasswordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPasswordsRequest.ProtoReflect.Descriptor instead.
 func (*ListPasswordsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 // The users who have a password.
@@ -10944,7 +11293,7 @@ type ListPasswordsResponse struct {
 
 func (x *ListPasswordsResponse) Reset() {
 	*x = ListPasswordsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10956,7 +11305,7 @@ func (x *ListPasswordsResponse) String() string {
 func (*ListPasswordsResponse) ProtoMessage() {}
 
 func (x *ListPasswordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10969,7 +11318,7 @@ func (x *ListPasswordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPasswordsResponse.ProtoReflect.Descriptor instead.
 func (*ListPasswordsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ListPasswordsResponse) GetUsers() []string {
@@ -10990,7 +11339,7 @@ type GetKeyspaceRequest struct {
 
 func (x *GetKeyspaceRequest) Reset() {
 	*x = GetKeyspaceRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11002,7 +11351,7 @@ func (x *GetKeyspaceRequest) String() string {
 func (*GetKeyspaceRequest) ProtoMessage() {}
 
 func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11015,7 +11364,7 @@ func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *GetKeyspaceRequest) GetRevisions() bool {
@@ -11040,7 +11389,7 @@ type GetKeyspaceResponse struct {
 
 func (x *GetKeyspaceResponse) Reset() {
 	*x = GetKeyspaceResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11052,7 +11401,7 @@ func (x *GetKeyspaceResponse) String() string {
 func (*GetKeyspaceResponse) ProtoMessage() {}
 
 func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11065,7 +11414,7 @@ func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{174}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *GetKeyspaceResponse) GetEtcdMode() bool {
@@ -11106,7 +11455,7 @@ type GetKeyHistoryRequest struct {
 
 func (x *GetKeyHistoryRequest) Reset() {
 	*x = GetKeyHistoryRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11118,7 +11467,7 @@ func (x *GetKeyHistoryRequest) String() string {
 func (*GetKeyHistoryRequest) ProtoMessage() {}
 
 func (x *GetKeyHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11131,7 +11480,7 @@ func (x *GetKeyHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{175}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *GetKeyHistoryRequest) GetKey() string {
@@ -11179,7 +11528,7 @@ type GetKeyHistoryResponse struct {
 
 func (x *GetKeyHistoryResponse) Reset() {
 	*x = GetKeyHistoryResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11191,7 +11540,7 @@ func (x *GetKeyHistoryResponse) String() string {
 func (*GetKeyHistoryResponse) ProtoMessage() {}
 
 func (x *GetKeyHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11204,7 +11553,7 @@ func (x *GetKeyHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{176}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *GetKeyHistoryResponse) GetChanges() []*KeyChange {
@@ -11252,7 +11601,7 @@ type KeyChange struct {
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11264,7 +11613,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11277,7 +11626,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *KeyChange) GetRevision() uint64 {
@@ -11317,7 +11666,7 @@ type GetEncryptionRequest struct {
 
 func (x *GetEncryptionRequest) Reset() {
 	*x = GetEncryptionRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11329,7 +11678,7 @@ func (x *GetEncryptionRequest) String() string {
 func (*GetEncryptionRequest) ProtoMessage() {}
 
 func (x *GetEncryptionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11342,7 +11691,7 @@ func (x *GetEncryptionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEncryptionRequest.ProtoReflect.Descriptor instead.
 func (*GetEncryptionRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{178}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{182}
 }
 
 // The state of encryption at rest on all nodes.
@@ -11360,7 +11709,7 @@ type GetEncryptionResponse struct {
 
 func (x *GetEncryptionResponse) Reset() {
 	*x = GetEncryptionResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11372,7 +11721,7 @@ func (x *GetEncryptionResponse) String() string {
 func (*GetEncryptionResponse) ProtoMessage() {}
 
 func (x *GetEncryptionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11385,7 +11734,7 @@ func (x *GetEncryptionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEncryptionResponse.ProtoReflect.Descriptor instead.
 func (*GetEncryptionResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{179}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *GetEncryptionResponse) GetNodes() []*NodeEncryption {
@@ -11430,7 +11779,7 @@ type NodeEncryption struct {
 
 func (x *NodeEncryption) Reset() {
 	*x = NodeEncryption{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11442,7 +11791,7 @@ func (x *NodeEncryption) String() string {
 func (*NodeEncryption) ProtoMessage() {}
 
 func (x *NodeEncryption) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11455,7 +11804,7 @@ func (x *NodeEncryption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeEncryption.ProtoReflect.Descriptor instead.
 func (*NodeEncryption) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{180}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *NodeEncryption) GetNode() string {
@@ -11521,7 +11870,7 @@ type KeyUsage struct {
 
 func (x *KeyUsage) Reset() {
 	*x = KeyUsage{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11533,7 +11882,7 @@ func (x *KeyUsage) String() string {
 func (*KeyUsage) ProtoMessage() {}
 
 func (x *KeyUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11546,7 +11895,7 @@ func (x *KeyUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyUsage.ProtoReflect.Descriptor instead.
 func (*KeyUsage) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{181}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *KeyUsage) GetId() string {
@@ -11613,7 +11962,7 @@ type KeySummary struct {
 
 func (x *KeySummary) Reset() {
 	*x = KeySummary{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11625,7 +11974,7 @@ func (x *KeySummary) String() string {
 func (*KeySummary) ProtoMessage() {}
 
 func (x *KeySummary) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11638,7 +11987,7 @@ func (x *KeySummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeySummary.ProtoReflect.Descriptor instead.
 func (*KeySummary) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{182}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *KeySummary) GetId() string {
@@ -11699,7 +12048,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11711,7 +12060,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11724,7 +12073,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{183}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *RevokeCertificateRequest) GetId() string {
@@ -11759,7 +12108,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11771,7 +12120,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11784,7 +12133,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{184}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *RevokeCertificateResponse) GetPending() []string {
@@ -11805,7 +12154,7 @@ type ReinstateCertificateRequest struct {
 
 func (x *ReinstateCertificateRequest) Reset() {
 	*x = ReinstateCertificateRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11817,7 +12166,7 @@ func (x *ReinstateCertificateRequest) String() string {
 func (*ReinstateCertificateRequest) ProtoMessage() {}
 
 func (x *ReinstateCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11830,7 +12179,7 @@ func (x *ReinstateCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReinstateCertificateRequest.ProtoReflect.Descriptor instead.
 func (*ReinstateCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{185}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *ReinstateCertificateRequest) GetId() string {
@@ -11853,7 +12202,7 @@ type ReinstateCertificateResponse struct {
 
 func (x *ReinstateCertificateResponse) Reset() {
 	*x = ReinstateCertificateResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11865,7 +12214,7 @@ func (x *ReinstateCertificateResponse) String() string {
 func (*ReinstateCertificateResponse) ProtoMessage() {}
 
 func (x *ReinstateCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11878,7 +12227,7 @@ func (x *ReinstateCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReinstateCertificateResponse.ProtoReflect.Descriptor instead.
 func (*ReinstateCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{186}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *ReinstateCertificateResponse) GetReinstated() bool {
@@ -11910,7 +12259,7 @@ type AllowCertificatesRequest struct {
 
 func (x *AllowCertificatesRequest) Reset() {
 	*x = AllowCertificatesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11922,7 +12271,7 @@ func (x *AllowCertificatesRequest) String() string {
 func (*AllowCertificatesRequest) ProtoMessage() {}
 
 func (x *AllowCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11935,7 +12284,7 @@ func (x *AllowCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*AllowCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{187}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *AllowCertificatesRequest) GetUser() string {
@@ -11970,7 +12319,7 @@ type AllowCertificatesResponse struct {
 
 func (x *AllowCertificatesResponse) Reset() {
 	*x = AllowCertificatesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11982,7 +12331,7 @@ func (x *AllowCertificatesResponse) String() string {
 func (*AllowCertificatesResponse) ProtoMessage() {}
 
 func (x *AllowCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11995,7 +12344,7 @@ func (x *AllowCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllowCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*AllowCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{188}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *AllowCertificatesResponse) GetPending() []string {
@@ -12014,7 +12363,7 @@ type ListCertificateRulesRequest struct {
 
 func (x *ListCertificateRulesRequest) Reset() {
 	*x = ListCertificateRulesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12026,7 +12375,7 @@ func (x *ListCertificateRulesRequest) String() string {
 func (*ListCertificateRulesRequest) ProtoMessage() {}
 
 func (x *ListCertificateRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12039,7 +12388,7 @@ func (x *ListCertificateRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificateRulesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificateRulesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{189}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{193}
 }
 
 // The rules for client certificates. Does not include the nodes' revocation list files.
@@ -12055,7 +12404,7 @@ type ListCertificateRulesResponse struct {
 
 func (x *ListCertificateRulesResponse) Reset() {
 	*x = ListCertificateRulesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12067,7 +12416,7 @@ func (x *ListCertificateRulesResponse) String() string {
 func (*ListCertificateRulesResponse) ProtoMessage() {}
 
 func (x *ListCertificateRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12080,7 +12429,7 @@ func (x *ListCertificateRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificateRulesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificateRulesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{190}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *ListCertificateRulesResponse) GetRevoked() []*RevokedCertificate {
@@ -12112,7 +12461,7 @@ type RevokedCertificate struct {
 
 func (x *RevokedCertificate) Reset() {
 	*x = RevokedCertificate{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12124,7 +12473,7 @@ func (x *RevokedCertificate) String() string {
 func (*RevokedCertificate) ProtoMessage() {}
 
 func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12137,7 +12486,7 @@ func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokedCertificate.ProtoReflect.Descriptor instead.
 func (*RevokedCertificate) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{191}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *RevokedCertificate) GetId() string {
@@ -12177,7 +12526,7 @@ type CertificateCutoff struct {
 
 func (x *CertificateCutoff) Reset() {
 	*x = CertificateCutoff{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12189,7 +12538,7 @@ func (x *CertificateCutoff) String() string {
 func (*CertificateCutoff) ProtoMessage() {}
 
 func (x *CertificateCutoff) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12202,7 +12551,7 @@ func (x *CertificateCutoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateCutoff.ProtoReflect.Descriptor instead.
 func (*CertificateCutoff) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{192}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *CertificateCutoff) GetUser() string {
@@ -12242,7 +12591,7 @@ type LoadHistoryPoliciesRequest struct {
 
 func (x *LoadHistoryPoliciesRequest) Reset() {
 	*x = LoadHistoryPoliciesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12254,7 +12603,7 @@ func (x *LoadHistoryPoliciesRequest) String() string {
 func (*LoadHistoryPoliciesRequest) ProtoMessage() {}
 
 func (x *LoadHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12267,7 +12616,7 @@ func (x *LoadHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*LoadHistoryPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{193}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *LoadHistoryPoliciesRequest) GetRun() uint64 {
@@ -12311,7 +12660,7 @@ type LoadedHistoryPolicy struct {
 
 func (x *LoadedHistoryPolicy) Reset() {
 	*x = LoadedHistoryPolicy{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12323,7 +12672,7 @@ func (x *LoadedHistoryPolicy) String() string {
 func (*LoadedHistoryPolicy) ProtoMessage() {}
 
 func (x *LoadedHistoryPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12336,7 +12685,7 @@ func (x *LoadedHistoryPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedHistoryPolicy.ProtoReflect.Descriptor instead.
 func (*LoadedHistoryPolicy) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{194}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *LoadedHistoryPolicy) GetPrefix() string {
@@ -12383,7 +12732,7 @@ type LoadHistoryPoliciesResponse struct {
 
 func (x *LoadHistoryPoliciesResponse) Reset() {
 	*x = LoadHistoryPoliciesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12395,7 +12744,7 @@ func (x *LoadHistoryPoliciesResponse) String() string {
 func (*LoadHistoryPoliciesResponse) ProtoMessage() {}
 
 func (x *LoadHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12408,7 +12757,7 @@ func (x *LoadHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*LoadHistoryPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{195}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{199}
 }
 
 // A batch of history records for one slice.
@@ -12428,7 +12777,7 @@ type LoadHistoryRequest struct {
 
 func (x *LoadHistoryRequest) Reset() {
 	*x = LoadHistoryRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12440,7 +12789,7 @@ func (x *LoadHistoryRequest) String() string {
 func (*LoadHistoryRequest) ProtoMessage() {}
 
 func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12453,7 +12802,7 @@ func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryRequest.ProtoReflect.Descriptor instead.
 func (*LoadHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{196}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *LoadHistoryRequest) GetRun() uint64 {
@@ -12502,7 +12851,7 @@ type LoadedHistoryRecord struct {
 
 func (x *LoadedHistoryRecord) Reset() {
 	*x = LoadedHistoryRecord{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12514,7 +12863,7 @@ func (x *LoadedHistoryRecord) String() string {
 func (*LoadedHistoryRecord) ProtoMessage() {}
 
 func (x *LoadedHistoryRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12527,7 +12876,7 @@ func (x *LoadedHistoryRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedHistoryRecord.ProtoReflect.Descriptor instead.
 func (*LoadedHistoryRecord) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{197}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *LoadedHistoryRecord) GetKey() string {
@@ -12567,7 +12916,7 @@ type LoadHistoryResponse struct {
 
 func (x *LoadHistoryResponse) Reset() {
 	*x = LoadHistoryResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12579,7 +12928,7 @@ func (x *LoadHistoryResponse) String() string {
 func (*LoadHistoryResponse) ProtoMessage() {}
 
 func (x *LoadHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12592,7 +12941,7 @@ func (x *LoadHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryResponse.ProtoReflect.Descriptor instead.
 func (*LoadHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{198}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{202}
 }
 
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -12752,9 +13101,11 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x10RenewNodeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x13\n" +
 	"\x11RenewNodeResponse\"\x1b\n" +
-	"\x19GetClusterSettingsRequest\"[\n" +
+	"\x19GetClusterSettingsRequest\"\xc8\x01\n" +
 	"\x1aGetClusterSettingsResponse\x12=\n" +
-	"\bsettings\x18\x01 \x01(\v2!.kvstore.admin.v1.ClusterSettingsR\bsettings\"\xb7\x02\n" +
+	"\bsettings\x18\x01 \x01(\v2!.kvstore.admin.v1.ClusterSettingsR\bsettings\x12O\n" +
+	"\x11continuous_backup\x18\x02 \x01(\v2\".kvstore.admin.v1.ContinuousBackupR\x10continuousBackup\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb7\x02\n" +
 	"\x0fClusterSettings\x12-\n" +
 	"\x12replication_factor\x18\x01 \x01(\rR\x11replicationFactor\x122\n" +
 	"\x15replace_after_seconds\x18\x02 \x01(\rR\x13replaceAfterSeconds\x12\x1b\n" +
@@ -12835,9 +13186,10 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12*\n" +
 	"\x0everified_bytes\x18\x06 \x01(\x04H\x00R\rverifiedBytes\x88\x01\x01\x12\x1c\n" +
 	"\treplacing\x18\a \x01(\bR\treplacingB\x11\n" +
-	"\x0f_verified_bytes\"^\n" +
+	"\x0f_verified_bytes\"z\n" +
 	"\x1dUpdateClusterSettingsResponse\x12=\n" +
-	"\bsettings\x18\x01 \x01(\v2!.kvstore.admin.v1.ClusterSettingsR\bsettings\"\x13\n" +
+	"\bsettings\x18\x01 \x01(\v2!.kvstore.admin.v1.ClusterSettingsR\bsettings\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x13\n" +
 	"\x11ListShardsRequest\"E\n" +
 	"\x12ListShardsResponse\x12/\n" +
 	"\x06shards\x18\x01 \x03(\v2\x17.kvstore.admin.v1.ShardR\x06shards\"\xf8\x01\n" +
@@ -13030,15 +13382,21 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12!\n" +
 	"\flast_version\x18\x02 \x01(\x04R\vlastVersion\x12\x17\n" +
 	"\agive_up\x18\x03 \x01(\bR\x06giveUp\"\x14\n" +
-	"\x12EndRestoreResponse\"\xda\x01\n" +
+	"\x12EndRestoreResponse\"\xa1\x02\n" +
 	"\x16RestoreMetadataRequest\x12\x1b\n" +
 	"\x06access\x18\x01 \x01(\tH\x00R\x06access\x88\x01\x01\x12<\n" +
 	"\bschedule\x18\x02 \x01(\v2 .kvstore.admin.v1.BackupScheduleR\bschedule\x125\n" +
 	"\x03end\x18\x03 \x01(\v2#.kvstore.admin.v1.EndRestoreRequestR\x03end\x12#\n" +
-	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnlyB\t\n" +
-	"\a_access\"3\n" +
+	"\rvalidate_only\x18\x04 \x01(\bR\fvalidateOnly\x12E\n" +
+	"\vrevocations\x18\x05 \x01(\v2#.kvstore.admin.v1.BackupRevocationsR\vrevocationsB\t\n" +
+	"\a_access\"Y\n" +
+	"\x11BackupRevocations\x12\x16\n" +
+	"\x06access\x18\x01 \x01(\tR\x06access\x12\x18\n" +
+	"\acluster\x18\x02 \x01(\tR\acluster\x12\x12\n" +
+	"\x04live\x18\x03 \x01(\bR\x04live\"f\n" +
 	"\x17RestoreMetadataResponse\x12\x18\n" +
-	"\apending\x18\x01 \x03(\tR\apending\"\x11\n" +
+	"\apending\x18\x01 \x03(\tR\apending\x121\n" +
+	"\x14supports_revocations\x18\x02 \x01(\bR\x13supportsRevocations\"\x11\n" +
 	"\x0fListSlowRequest\"X\n" +
 	"\x10ListSlowResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x120\n" +
@@ -13210,10 +13568,27 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x04peer\x18\x01 \x01(\tR\x04peer\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x121\n" +
 	"\x12round_trip_seconds\x18\x03 \x01(\x01H\x00R\x10roundTripSeconds\x88\x01\x01B\x15\n" +
-	"\x13_round_trip_seconds\"#\n" +
+	"\x13_round_trip_seconds\"w\n" +
+	"\x15PredictHistoryRequest\x12\x1b\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x02 \x01(\tR\apattern\x12\x1c\n" +
+	"\tdelimiter\x18\x03 \x01(\tR\tdelimiterB\t\n" +
+	"\a_prefix\"\x85\x01\n" +
+	"\x16PredictHistoryResponse\x129\n" +
+	"\atenants\x18\x01 \x03(\v2\x1f.kvstore.admin.v1.BlockedTenantR\atenants\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x1a\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"\x83\x01\n" +
+	"\rBlockedTenant\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12'\n" +
+	"\x0fpredicted_bytes\x18\x03 \x01(\x04R\x0epredictedBytes\x12\x1b\n" +
+	"\tmax_bytes\x18\x04 \x01(\x04R\bmaxBytes\"9\n" +
 	"\x11CordonNodeRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x14\n" +
-	"\x12CordonNodeResponse\"%\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"6\n" +
+	"\x12CordonNodeResponse\x12 \n" +
+	"\fsafe_to_stop\x18\x01 \x01(\bR\n" +
+	"safeToStop\"%\n" +
 	"\x13UncordonNodeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x16\n" +
 	"\x14UncordonNodeResponse\"\x14\n" +
@@ -13231,15 +13606,17 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"j\n" +
 	"\x10ContinuousBackup\x12+\n" +
 	"\x11retention_seconds\x18\x01 \x01(\rR\x10retentionSeconds\x12)\n" +
-	"\x10interval_seconds\x18\x02 \x01(\rR\x0fintervalSeconds\"A\n" +
+	"\x10interval_seconds\x18\x02 \x01(\rR\x0fintervalSeconds\"^\n" +
 	"\x1aGetContinuousBackupRequest\x12#\n" +
-	"\rsettings_only\x18\x01 \x01(\bR\fsettingsOnly\"\x97\x02\n" +
+	"\rsettings_only\x18\x01 \x01(\bR\fsettingsOnly\x12\x1b\n" +
+	"\tbefore_ms\x18\x02 \x01(\x04R\bbeforeMs\"\xbf\x02\n" +
 	"\x1bGetContinuousBackupResponse\x12>\n" +
 	"\bsettings\x18\x01 \x01(\v2\".kvstore.admin.v1.ContinuousBackupR\bsettings\x12<\n" +
 	"\awindows\x18\x02 \x03(\v2\".kvstore.admin.v1.RestorableWindowR\awindows\x12!\n" +
 	"\ftarget_error\x18\x03 \x01(\tR\vtargetError\x12%\n" +
 	"\x0earchiver_error\x18\x04 \x01(\tR\rarchiverError\x120\n" +
-	"\x04gaps\x18\x05 \x03(\v2\x1c.kvstore.admin.v1.RestoreGapR\x04gaps\"V\n" +
+	"\x04gaps\x18\x05 \x03(\v2\x1c.kvstore.admin.v1.RestoreGapR\x04gaps\x12&\n" +
+	"\x0fpoint_before_ms\x18\x06 \x01(\x04R\rpointBeforeMs\"V\n" +
 	"\n" +
 	"RestoreGap\x12\x17\n" +
 	"\afrom_ms\x18\x01 \x01(\x04R\x06fromMs\x12\x19\n" +
@@ -13537,7 +13914,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"DeleteUser\x12#.kvstore.admin.v1.DeleteUserRequest\x1a$.kvstore.admin.v1.DeleteUserResponse\"#\x82\xd3\xe4\x93\x02\x1d*\x1b/api/v1/access/users/{name}\x12\x80\x01\n" +
 	"\bAddToken\x12!.kvstore.admin.v1.AddTokenRequest\x1a\".kvstore.admin.v1.AddTokenResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/api/v1/access/users/{user}/tokens\x12~\n" +
-	"\vDeleteToken\x12$.kvstore.admin.v1.DeleteTokenRequest\x1a%.kvstore.admin.v1.DeleteTokenResponse\"\"\x82\xd3\xe4\x93\x02\x1c*\x1a/api/v1/access/tokens/{id}2\xd8\v\n" +
+	"\vDeleteToken\x12$.kvstore.admin.v1.DeleteTokenRequest\x1a%.kvstore.admin.v1.DeleteTokenResponse\"\"\x82\xd3\xe4\x93\x02\x1c*\x1a/api/v1/access/tokens/{id}2\xbd\f\n" +
 	"\x12MaintenanceService\x12i\n" +
 	"\x10GetClusterHealth\x12).kvstore.admin.v1.GetClusterHealthRequest\x1a*.kvstore.admin.v1.GetClusterHealthResponse\x12W\n" +
 	"\n" +
@@ -13551,7 +13928,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"ListEvents\x12#.kvstore.admin.v1.ListEventsRequest\x1a$.kvstore.admin.v1.ListEventsResponse\x12`\n" +
 	"\rRecordRestore\x12&.kvstore.admin.v1.RecordRestoreRequest\x1a'.kvstore.admin.v1.RecordRestoreResponse\x12`\n" +
 	"\rPostponeSplit\x12&.kvstore.admin.v1.PostponeSplitRequest\x1a'.kvstore.admin.v1.PostponeSplitResponse\x12]\n" +
-	"\fPredictSplit\x12%.kvstore.admin.v1.PredictSplitRequest\x1a&.kvstore.admin.v1.PredictSplitResponse\x12Z\n" +
+	"\fPredictSplit\x12%.kvstore.admin.v1.PredictSplitRequest\x1a&.kvstore.admin.v1.PredictSplitResponse\x12c\n" +
+	"\x0ePredictHistory\x12'.kvstore.admin.v1.PredictHistoryRequest\x1a(.kvstore.admin.v1.PredictHistoryResponse\x12Z\n" +
 	"\vGetEtcdMode\x12$.kvstore.admin.v1.GetEtcdModeRequest\x1a%.kvstore.admin.v1.GetEtcdModeResponse\x12]\n" +
 	"\fLoadEtcdRows\x12%.kvstore.admin.v1.LoadEtcdRowsRequest\x1a&.kvstore.admin.v1.LoadEtcdRowsResponse\x12f\n" +
 	"\x0fVerifyMigration\x12(.kvstore.admin.v1.VerifyMigrationRequest\x1a).kvstore.admin.v1.VerifyMigrationResponse\x12]\n" +
@@ -13586,7 +13964,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 201)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 205)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -13682,116 +14060,120 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*EndRestoreRequest)(nil),             // 91: kvstore.admin.v1.EndRestoreRequest
 	(*EndRestoreResponse)(nil),            // 92: kvstore.admin.v1.EndRestoreResponse
 	(*RestoreMetadataRequest)(nil),        // 93: kvstore.admin.v1.RestoreMetadataRequest
-	(*RestoreMetadataResponse)(nil),       // 94: kvstore.admin.v1.RestoreMetadataResponse
-	(*ListSlowRequest)(nil),               // 95: kvstore.admin.v1.ListSlowRequest
-	(*ListSlowResponse)(nil),              // 96: kvstore.admin.v1.ListSlowResponse
-	(*SlowCall)(nil),                      // 97: kvstore.admin.v1.SlowCall
-	(*WriteStages)(nil),                   // 98: kvstore.admin.v1.WriteStages
-	(*EchoRequest)(nil),                   // 99: kvstore.admin.v1.EchoRequest
-	(*EchoResponse)(nil),                  // 100: kvstore.admin.v1.EchoResponse
-	(*EchoStreamRequest)(nil),             // 101: kvstore.admin.v1.EchoStreamRequest
-	(*EchoStreamResponse)(nil),            // 102: kvstore.admin.v1.EchoStreamResponse
-	(*WhoAmIRequest)(nil),                 // 103: kvstore.admin.v1.WhoAmIRequest
-	(*WhoAmIResponse)(nil),                // 104: kvstore.admin.v1.WhoAmIResponse
-	(*GetAccessRequest)(nil),              // 105: kvstore.admin.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),             // 106: kvstore.admin.v1.GetAccessResponse
-	(*Change)(nil),                        // 107: kvstore.admin.v1.Change
-	(*Role)(nil),                          // 108: kvstore.admin.v1.Role
-	(*User)(nil),                          // 109: kvstore.admin.v1.User
-	(*Token)(nil),                         // 110: kvstore.admin.v1.Token
-	(*SetRoleRequest)(nil),                // 111: kvstore.admin.v1.SetRoleRequest
-	(*SetRoleResponse)(nil),               // 112: kvstore.admin.v1.SetRoleResponse
-	(*DeleteRoleRequest)(nil),             // 113: kvstore.admin.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),            // 114: kvstore.admin.v1.DeleteRoleResponse
-	(*Names)(nil),                         // 115: kvstore.admin.v1.Names
-	(*SetUserRequest)(nil),                // 116: kvstore.admin.v1.SetUserRequest
-	(*SetUserResponse)(nil),               // 117: kvstore.admin.v1.SetUserResponse
-	(*DeleteUserRequest)(nil),             // 118: kvstore.admin.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),            // 119: kvstore.admin.v1.DeleteUserResponse
-	(*AddTokenRequest)(nil),               // 120: kvstore.admin.v1.AddTokenRequest
-	(*AddTokenResponse)(nil),              // 121: kvstore.admin.v1.AddTokenResponse
-	(*DeleteTokenRequest)(nil),            // 122: kvstore.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),           // 123: kvstore.admin.v1.DeleteTokenResponse
-	(*GetClusterHealthRequest)(nil),       // 124: kvstore.admin.v1.GetClusterHealthRequest
-	(*GetClusterHealthResponse)(nil),      // 125: kvstore.admin.v1.GetClusterHealthResponse
-	(*Resharding)(nil),                    // 126: kvstore.admin.v1.Resharding
-	(*ShardRecommendation)(nil),           // 127: kvstore.admin.v1.ShardRecommendation
-	(*NodeHealth)(nil),                    // 128: kvstore.admin.v1.NodeHealth
-	(*PeerLink)(nil),                      // 129: kvstore.admin.v1.PeerLink
-	(*CordonNodeRequest)(nil),             // 130: kvstore.admin.v1.CordonNodeRequest
-	(*CordonNodeResponse)(nil),            // 131: kvstore.admin.v1.CordonNodeResponse
-	(*UncordonNodeRequest)(nil),           // 132: kvstore.admin.v1.UncordonNodeRequest
-	(*UncordonNodeResponse)(nil),          // 133: kvstore.admin.v1.UncordonNodeResponse
-	(*CancelSplitRequest)(nil),            // 134: kvstore.admin.v1.CancelSplitRequest
-	(*CancelSplitResponse)(nil),           // 135: kvstore.admin.v1.CancelSplitResponse
-	(*RevokeLeasesRequest)(nil),           // 136: kvstore.admin.v1.RevokeLeasesRequest
-	(*RevokeLeasesResponse)(nil),          // 137: kvstore.admin.v1.RevokeLeasesResponse
-	(*ContinuousBackup)(nil),              // 138: kvstore.admin.v1.ContinuousBackup
-	(*GetContinuousBackupRequest)(nil),    // 139: kvstore.admin.v1.GetContinuousBackupRequest
-	(*GetContinuousBackupResponse)(nil),   // 140: kvstore.admin.v1.GetContinuousBackupResponse
-	(*RestoreGap)(nil),                    // 141: kvstore.admin.v1.RestoreGap
-	(*RestorableWindow)(nil),              // 142: kvstore.admin.v1.RestorableWindow
-	(*SetContinuousBackupRequest)(nil),    // 143: kvstore.admin.v1.SetContinuousBackupRequest
-	(*SetContinuousBackupResponse)(nil),   // 144: kvstore.admin.v1.SetContinuousBackupResponse
-	(*ListEventsRequest)(nil),             // 145: kvstore.admin.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),            // 146: kvstore.admin.v1.ListEventsResponse
-	(*ClusterEvent)(nil),                  // 147: kvstore.admin.v1.ClusterEvent
-	(*RecordRestoreRequest)(nil),          // 148: kvstore.admin.v1.RecordRestoreRequest
-	(*RecordRestoreResponse)(nil),         // 149: kvstore.admin.v1.RecordRestoreResponse
-	(*PendingSplit)(nil),                  // 150: kvstore.admin.v1.PendingSplit
-	(*PostponeSplitRequest)(nil),          // 151: kvstore.admin.v1.PostponeSplitRequest
-	(*PostponeSplitResponse)(nil),         // 152: kvstore.admin.v1.PostponeSplitResponse
-	(*PredictSplitRequest)(nil),           // 153: kvstore.admin.v1.PredictSplitRequest
-	(*PredictSplitResponse)(nil),          // 154: kvstore.admin.v1.PredictSplitResponse
-	(*SplitDiskSpace)(nil),                // 155: kvstore.admin.v1.SplitDiskSpace
-	(*PredictedShard)(nil),                // 156: kvstore.admin.v1.PredictedShard
-	(*GetEtcdModeRequest)(nil),            // 157: kvstore.admin.v1.GetEtcdModeRequest
-	(*GetEtcdModeResponse)(nil),           // 158: kvstore.admin.v1.GetEtcdModeResponse
-	(*LoadEtcdRowsRequest)(nil),           // 159: kvstore.admin.v1.LoadEtcdRowsRequest
-	(*LoadedEtcdRow)(nil),                 // 160: kvstore.admin.v1.LoadedEtcdRow
-	(*LoadEtcdRowsResponse)(nil),          // 161: kvstore.admin.v1.LoadEtcdRowsResponse
-	(*VerifyMigrationRequest)(nil),        // 162: kvstore.admin.v1.VerifyMigrationRequest
-	(*VerifyMigrationResponse)(nil),       // 163: kvstore.admin.v1.VerifyMigrationResponse
-	(*EndMigrationRequest)(nil),           // 164: kvstore.admin.v1.EndMigrationRequest
-	(*EndMigrationResponse)(nil),          // 165: kvstore.admin.v1.EndMigrationResponse
-	(*LoadedEtcdHistory)(nil),             // 166: kvstore.admin.v1.LoadedEtcdHistory
-	(*SetPasswordRequest)(nil),            // 167: kvstore.admin.v1.SetPasswordRequest
-	(*SetPasswordResponse)(nil),           // 168: kvstore.admin.v1.SetPasswordResponse
-	(*DeletePasswordRequest)(nil),         // 169: kvstore.admin.v1.DeletePasswordRequest
-	(*DeletePasswordResponse)(nil),        // 170: kvstore.admin.v1.DeletePasswordResponse
-	(*ListPasswordsRequest)(nil),          // 171: kvstore.admin.v1.ListPasswordsRequest
-	(*ListPasswordsResponse)(nil),         // 172: kvstore.admin.v1.ListPasswordsResponse
-	(*GetKeyspaceRequest)(nil),            // 173: kvstore.admin.v1.GetKeyspaceRequest
-	(*GetKeyspaceResponse)(nil),           // 174: kvstore.admin.v1.GetKeyspaceResponse
-	(*GetKeyHistoryRequest)(nil),          // 175: kvstore.admin.v1.GetKeyHistoryRequest
-	(*GetKeyHistoryResponse)(nil),         // 176: kvstore.admin.v1.GetKeyHistoryResponse
-	(*KeyChange)(nil),                     // 177: kvstore.admin.v1.KeyChange
-	(*GetEncryptionRequest)(nil),          // 178: kvstore.admin.v1.GetEncryptionRequest
-	(*GetEncryptionResponse)(nil),         // 179: kvstore.admin.v1.GetEncryptionResponse
-	(*NodeEncryption)(nil),                // 180: kvstore.admin.v1.NodeEncryption
-	(*KeyUsage)(nil),                      // 181: kvstore.admin.v1.KeyUsage
-	(*KeySummary)(nil),                    // 182: kvstore.admin.v1.KeySummary
-	(*RevokeCertificateRequest)(nil),      // 183: kvstore.admin.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil),     // 184: kvstore.admin.v1.RevokeCertificateResponse
-	(*ReinstateCertificateRequest)(nil),   // 185: kvstore.admin.v1.ReinstateCertificateRequest
-	(*ReinstateCertificateResponse)(nil),  // 186: kvstore.admin.v1.ReinstateCertificateResponse
-	(*AllowCertificatesRequest)(nil),      // 187: kvstore.admin.v1.AllowCertificatesRequest
-	(*AllowCertificatesResponse)(nil),     // 188: kvstore.admin.v1.AllowCertificatesResponse
-	(*ListCertificateRulesRequest)(nil),   // 189: kvstore.admin.v1.ListCertificateRulesRequest
-	(*ListCertificateRulesResponse)(nil),  // 190: kvstore.admin.v1.ListCertificateRulesResponse
-	(*RevokedCertificate)(nil),            // 191: kvstore.admin.v1.RevokedCertificate
-	(*CertificateCutoff)(nil),             // 192: kvstore.admin.v1.CertificateCutoff
-	(*LoadHistoryPoliciesRequest)(nil),    // 193: kvstore.admin.v1.LoadHistoryPoliciesRequest
-	(*LoadedHistoryPolicy)(nil),           // 194: kvstore.admin.v1.LoadedHistoryPolicy
-	(*LoadHistoryPoliciesResponse)(nil),   // 195: kvstore.admin.v1.LoadHistoryPoliciesResponse
-	(*LoadHistoryRequest)(nil),            // 196: kvstore.admin.v1.LoadHistoryRequest
-	(*LoadedHistoryRecord)(nil),           // 197: kvstore.admin.v1.LoadedHistoryRecord
-	(*LoadHistoryResponse)(nil),           // 198: kvstore.admin.v1.LoadHistoryResponse
-	nil,                                   // 199: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 200: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*BackupRevocations)(nil),             // 94: kvstore.admin.v1.BackupRevocations
+	(*RestoreMetadataResponse)(nil),       // 95: kvstore.admin.v1.RestoreMetadataResponse
+	(*ListSlowRequest)(nil),               // 96: kvstore.admin.v1.ListSlowRequest
+	(*ListSlowResponse)(nil),              // 97: kvstore.admin.v1.ListSlowResponse
+	(*SlowCall)(nil),                      // 98: kvstore.admin.v1.SlowCall
+	(*WriteStages)(nil),                   // 99: kvstore.admin.v1.WriteStages
+	(*EchoRequest)(nil),                   // 100: kvstore.admin.v1.EchoRequest
+	(*EchoResponse)(nil),                  // 101: kvstore.admin.v1.EchoResponse
+	(*EchoStreamRequest)(nil),             // 102: kvstore.admin.v1.EchoStreamRequest
+	(*EchoStreamResponse)(nil),            // 103: kvstore.admin.v1.EchoStreamResponse
+	(*WhoAmIRequest)(nil),                 // 104: kvstore.admin.v1.WhoAmIRequest
+	(*WhoAmIResponse)(nil),                // 105: kvstore.admin.v1.WhoAmIResponse
+	(*GetAccessRequest)(nil),              // 106: kvstore.admin.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),             // 107: kvstore.admin.v1.GetAccessResponse
+	(*Change)(nil),                        // 108: kvstore.admin.v1.Change
+	(*Role)(nil),                          // 109: kvstore.admin.v1.Role
+	(*User)(nil),                          // 110: kvstore.admin.v1.User
+	(*Token)(nil),                         // 111: kvstore.admin.v1.Token
+	(*SetRoleRequest)(nil),                // 112: kvstore.admin.v1.SetRoleRequest
+	(*SetRoleResponse)(nil),               // 113: kvstore.admin.v1.SetRoleResponse
+	(*DeleteRoleRequest)(nil),             // 114: kvstore.admin.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),            // 115: kvstore.admin.v1.DeleteRoleResponse
+	(*Names)(nil),                         // 116: kvstore.admin.v1.Names
+	(*SetUserRequest)(nil),                // 117: kvstore.admin.v1.SetUserRequest
+	(*SetUserResponse)(nil),               // 118: kvstore.admin.v1.SetUserResponse
+	(*DeleteUserRequest)(nil),             // 119: kvstore.admin.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),            // 120: kvstore.admin.v1.DeleteUserResponse
+	(*AddTokenRequest)(nil),               // 121: kvstore.admin.v1.AddTokenRequest
+	(*AddTokenResponse)(nil),              // 122: kvstore.admin.v1.AddTokenResponse
+	(*DeleteTokenRequest)(nil),            // 123: kvstore.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),           // 124: kvstore.admin.v1.DeleteTokenResponse
+	(*GetClusterHealthRequest)(nil),       // 125: kvstore.admin.v1.GetClusterHealthRequest
+	(*GetClusterHealthResponse)(nil),      // 126: kvstore.admin.v1.GetClusterHealthResponse
+	(*Resharding)(nil),                    // 127: kvstore.admin.v1.Resharding
+	(*ShardRecommendation)(nil),           // 128: kvstore.admin.v1.ShardRecommendation
+	(*NodeHealth)(nil),                    // 129: kvstore.admin.v1.NodeHealth
+	(*PeerLink)(nil),                      // 130: kvstore.admin.v1.PeerLink
+	(*PredictHistoryRequest)(nil),         // 131: kvstore.admin.v1.PredictHistoryRequest
+	(*PredictHistoryResponse)(nil),        // 132: kvstore.admin.v1.PredictHistoryResponse
+	(*BlockedTenant)(nil),                 // 133: kvstore.admin.v1.BlockedTenant
+	(*CordonNodeRequest)(nil),             // 134: kvstore.admin.v1.CordonNodeRequest
+	(*CordonNodeResponse)(nil),            // 135: kvstore.admin.v1.CordonNodeResponse
+	(*UncordonNodeRequest)(nil),           // 136: kvstore.admin.v1.UncordonNodeRequest
+	(*UncordonNodeResponse)(nil),          // 137: kvstore.admin.v1.UncordonNodeResponse
+	(*CancelSplitRequest)(nil),            // 138: kvstore.admin.v1.CancelSplitRequest
+	(*CancelSplitResponse)(nil),           // 139: kvstore.admin.v1.CancelSplitResponse
+	(*RevokeLeasesRequest)(nil),           // 140: kvstore.admin.v1.RevokeLeasesRequest
+	(*RevokeLeasesResponse)(nil),          // 141: kvstore.admin.v1.RevokeLeasesResponse
+	(*ContinuousBackup)(nil),              // 142: kvstore.admin.v1.ContinuousBackup
+	(*GetContinuousBackupRequest)(nil),    // 143: kvstore.admin.v1.GetContinuousBackupRequest
+	(*GetContinuousBackupResponse)(nil),   // 144: kvstore.admin.v1.GetContinuousBackupResponse
+	(*RestoreGap)(nil),                    // 145: kvstore.admin.v1.RestoreGap
+	(*RestorableWindow)(nil),              // 146: kvstore.admin.v1.RestorableWindow
+	(*SetContinuousBackupRequest)(nil),    // 147: kvstore.admin.v1.SetContinuousBackupRequest
+	(*SetContinuousBackupResponse)(nil),   // 148: kvstore.admin.v1.SetContinuousBackupResponse
+	(*ListEventsRequest)(nil),             // 149: kvstore.admin.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),            // 150: kvstore.admin.v1.ListEventsResponse
+	(*ClusterEvent)(nil),                  // 151: kvstore.admin.v1.ClusterEvent
+	(*RecordRestoreRequest)(nil),          // 152: kvstore.admin.v1.RecordRestoreRequest
+	(*RecordRestoreResponse)(nil),         // 153: kvstore.admin.v1.RecordRestoreResponse
+	(*PendingSplit)(nil),                  // 154: kvstore.admin.v1.PendingSplit
+	(*PostponeSplitRequest)(nil),          // 155: kvstore.admin.v1.PostponeSplitRequest
+	(*PostponeSplitResponse)(nil),         // 156: kvstore.admin.v1.PostponeSplitResponse
+	(*PredictSplitRequest)(nil),           // 157: kvstore.admin.v1.PredictSplitRequest
+	(*PredictSplitResponse)(nil),          // 158: kvstore.admin.v1.PredictSplitResponse
+	(*SplitDiskSpace)(nil),                // 159: kvstore.admin.v1.SplitDiskSpace
+	(*PredictedShard)(nil),                // 160: kvstore.admin.v1.PredictedShard
+	(*GetEtcdModeRequest)(nil),            // 161: kvstore.admin.v1.GetEtcdModeRequest
+	(*GetEtcdModeResponse)(nil),           // 162: kvstore.admin.v1.GetEtcdModeResponse
+	(*LoadEtcdRowsRequest)(nil),           // 163: kvstore.admin.v1.LoadEtcdRowsRequest
+	(*LoadedEtcdRow)(nil),                 // 164: kvstore.admin.v1.LoadedEtcdRow
+	(*LoadEtcdRowsResponse)(nil),          // 165: kvstore.admin.v1.LoadEtcdRowsResponse
+	(*VerifyMigrationRequest)(nil),        // 166: kvstore.admin.v1.VerifyMigrationRequest
+	(*VerifyMigrationResponse)(nil),       // 167: kvstore.admin.v1.VerifyMigrationResponse
+	(*EndMigrationRequest)(nil),           // 168: kvstore.admin.v1.EndMigrationRequest
+	(*EndMigrationResponse)(nil),          // 169: kvstore.admin.v1.EndMigrationResponse
+	(*LoadedEtcdHistory)(nil),             // 170: kvstore.admin.v1.LoadedEtcdHistory
+	(*SetPasswordRequest)(nil),            // 171: kvstore.admin.v1.SetPasswordRequest
+	(*SetPasswordResponse)(nil),           // 172: kvstore.admin.v1.SetPasswordResponse
+	(*DeletePasswordRequest)(nil),         // 173: kvstore.admin.v1.DeletePasswordRequest
+	(*DeletePasswordResponse)(nil),        // 174: kvstore.admin.v1.DeletePasswordResponse
+	(*ListPasswordsRequest)(nil),          // 175: kvstore.admin.v1.ListPasswordsRequest
+	(*ListPasswordsResponse)(nil),         // 176: kvstore.admin.v1.ListPasswordsResponse
+	(*GetKeyspaceRequest)(nil),            // 177: kvstore.admin.v1.GetKeyspaceRequest
+	(*GetKeyspaceResponse)(nil),           // 178: kvstore.admin.v1.GetKeyspaceResponse
+	(*GetKeyHistoryRequest)(nil),          // 179: kvstore.admin.v1.GetKeyHistoryRequest
+	(*GetKeyHistoryResponse)(nil),         // 180: kvstore.admin.v1.GetKeyHistoryResponse
+	(*KeyChange)(nil),                     // 181: kvstore.admin.v1.KeyChange
+	(*GetEncryptionRequest)(nil),          // 182: kvstore.admin.v1.GetEncryptionRequest
+	(*GetEncryptionResponse)(nil),         // 183: kvstore.admin.v1.GetEncryptionResponse
+	(*NodeEncryption)(nil),                // 184: kvstore.admin.v1.NodeEncryption
+	(*KeyUsage)(nil),                      // 185: kvstore.admin.v1.KeyUsage
+	(*KeySummary)(nil),                    // 186: kvstore.admin.v1.KeySummary
+	(*RevokeCertificateRequest)(nil),      // 187: kvstore.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),     // 188: kvstore.admin.v1.RevokeCertificateResponse
+	(*ReinstateCertificateRequest)(nil),   // 189: kvstore.admin.v1.ReinstateCertificateRequest
+	(*ReinstateCertificateResponse)(nil),  // 190: kvstore.admin.v1.ReinstateCertificateResponse
+	(*AllowCertificatesRequest)(nil),      // 191: kvstore.admin.v1.AllowCertificatesRequest
+	(*AllowCertificatesResponse)(nil),     // 192: kvstore.admin.v1.AllowCertificatesResponse
+	(*ListCertificateRulesRequest)(nil),   // 193: kvstore.admin.v1.ListCertificateRulesRequest
+	(*ListCertificateRulesResponse)(nil),  // 194: kvstore.admin.v1.ListCertificateRulesResponse
+	(*RevokedCertificate)(nil),            // 195: kvstore.admin.v1.RevokedCertificate
+	(*CertificateCutoff)(nil),             // 196: kvstore.admin.v1.CertificateCutoff
+	(*LoadHistoryPoliciesRequest)(nil),    // 197: kvstore.admin.v1.LoadHistoryPoliciesRequest
+	(*LoadedHistoryPolicy)(nil),           // 198: kvstore.admin.v1.LoadedHistoryPolicy
+	(*LoadHistoryPoliciesResponse)(nil),   // 199: kvstore.admin.v1.LoadHistoryPoliciesResponse
+	(*LoadHistoryRequest)(nil),            // 200: kvstore.admin.v1.LoadHistoryRequest
+	(*LoadedHistoryRecord)(nil),           // 201: kvstore.admin.v1.LoadedHistoryRecord
+	(*LoadHistoryResponse)(nil),           // 202: kvstore.admin.v1.LoadHistoryResponse
+	nil,                                   // 203: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 204: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	199, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	203, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -13804,229 +14186,234 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	5,   // 10: kvstore.admin.v1.InspectNodeResponse.figures:type_name -> kvstore.admin.v1.NodeFigures
 	13,  // 11: kvstore.admin.v1.InspectNodeResponse.operations:type_name -> kvstore.admin.v1.OperationMetrics
 	61,  // 12: kvstore.admin.v1.GetNodeConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
-	96,  // 13: kvstore.admin.v1.ListClusterSlowResponse.nodes:type_name -> kvstore.admin.v1.ListSlowResponse
+	97,  // 13: kvstore.admin.v1.ListClusterSlowResponse.nodes:type_name -> kvstore.admin.v1.ListSlowResponse
 	6,   // 14: kvstore.admin.v1.ListClusterSlowResponse.silent:type_name -> kvstore.admin.v1.SilentNode
 	20,  // 15: kvstore.admin.v1.ListNodesResponse.nodes:type_name -> kvstore.admin.v1.Node
 	33,  // 16: kvstore.admin.v1.GetClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
-	35,  // 17: kvstore.admin.v1.ClusterSettings.backups:type_name -> kvstore.admin.v1.BackupSchedule
-	34,  // 18: kvstore.admin.v1.ClusterSettings.leader_zones:type_name -> kvstore.admin.v1.LeaderZones
-	35,  // 19: kvstore.admin.v1.UpdateClusterSettingsRequest.backups:type_name -> kvstore.admin.v1.BackupSchedule
-	34,  // 20: kvstore.admin.v1.UpdateClusterSettingsRequest.leader_zones:type_name -> kvstore.admin.v1.LeaderZones
-	39,  // 21: kvstore.admin.v1.SplitClusterRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	39,  // 22: kvstore.admin.v1.SplitClusterResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	46,  // 23: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
-	47,  // 24: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
-	33,  // 25: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
-	51,  // 26: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
-	52,  // 27: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
-	61,  // 28: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
-	66,  // 29: kvstore.admin.v1.ListBackupsResponse.backups:type_name -> kvstore.admin.v1.StoredBackup
-	67,  // 30: kvstore.admin.v1.ListBackupsResponse.running:type_name -> kvstore.admin.v1.RunningBackup
-	68,  // 31: kvstore.admin.v1.ListBackupsResponse.last_failure:type_name -> kvstore.admin.v1.BackupFailure
-	35,  // 32: kvstore.admin.v1.ListBackupsResponse.schedule:type_name -> kvstore.admin.v1.BackupSchedule
-	67,  // 33: kvstore.admin.v1.StartBackupResponse.running:type_name -> kvstore.admin.v1.RunningBackup
-	73,  // 34: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
-	39,  // 35: kvstore.admin.v1.BeginBackupResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	74,  // 36: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
-	83,  // 37: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
-	39,  // 38: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	86,  // 39: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
-	85,  // 40: kvstore.admin.v1.LoadRowsRequest.leases:type_name -> kvstore.admin.v1.LoadedLease
-	89,  // 41: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
-	35,  // 42: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
-	91,  // 43: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
-	97,  // 44: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
-	98,  // 45: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
-	108, // 46: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
-	109, // 47: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
-	110, // 48: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
-	107, // 49: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
-	107, // 50: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
-	107, // 51: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
-	115, // 52: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
-	115, // 53: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
-	128, // 54: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
-	150, // 55: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
-	126, // 56: kvstore.admin.v1.GetClusterHealthResponse.resharding:type_name -> kvstore.admin.v1.Resharding
-	127, // 57: kvstore.admin.v1.GetClusterHealthResponse.recommendation:type_name -> kvstore.admin.v1.ShardRecommendation
-	39,  // 58: kvstore.admin.v1.Resharding.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	129, // 59: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
-	138, // 60: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	142, // 61: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
-	141, // 62: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
-	138, // 63: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	147, // 64: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	200, // 65: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
-	39,  // 66: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	39,  // 67: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	156, // 68: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
-	155, // 69: kvstore.admin.v1.PredictSplitResponse.disks:type_name -> kvstore.admin.v1.SplitDiskSpace
-	39,  // 70: kvstore.admin.v1.PredictSplitResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	160, // 71: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	166, // 72: kvstore.admin.v1.LoadEtcdRowsRequest.history:type_name -> kvstore.admin.v1.LoadedEtcdHistory
-	86,  // 73: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
-	160, // 74: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	177, // 75: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
-	180, // 76: kvstore.admin.v1.GetEncryptionResponse.nodes:type_name -> kvstore.admin.v1.NodeEncryption
-	6,   // 77: kvstore.admin.v1.GetEncryptionResponse.silent:type_name -> kvstore.admin.v1.SilentNode
-	182, // 78: kvstore.admin.v1.GetEncryptionResponse.keys:type_name -> kvstore.admin.v1.KeySummary
-	181, // 79: kvstore.admin.v1.NodeEncryption.keys:type_name -> kvstore.admin.v1.KeyUsage
-	191, // 80: kvstore.admin.v1.ListCertificateRulesResponse.revoked:type_name -> kvstore.admin.v1.RevokedCertificate
-	192, // 81: kvstore.admin.v1.ListCertificateRulesResponse.cutoffs:type_name -> kvstore.admin.v1.CertificateCutoff
-	107, // 82: kvstore.admin.v1.RevokedCertificate.changed:type_name -> kvstore.admin.v1.Change
-	194, // 83: kvstore.admin.v1.LoadHistoryPoliciesRequest.policies:type_name -> kvstore.admin.v1.LoadedHistoryPolicy
-	197, // 84: kvstore.admin.v1.LoadHistoryRequest.records:type_name -> kvstore.admin.v1.LoadedHistoryRecord
-	0,   // 85: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 86: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 87: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 88: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 89: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 90: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 91: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 92: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 93: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 94: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 95: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 96: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	49,  // 97: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	53,  // 98: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 99: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	36,  // 100: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	37,  // 101: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	40,  // 102: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	42,  // 103: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	44,  // 104: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	55,  // 105: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	57,  // 106: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	59,  // 107: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	62,  // 108: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	64,  // 109: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	69,  // 110: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	71,  // 111: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	75,  // 112: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	77,  // 113: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	79,  // 114: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	81,  // 115: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	84,  // 116: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	88,  // 117: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	91,  // 118: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	93,  // 119: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	95,  // 120: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	99,  // 121: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	101, // 122: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	103, // 123: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	105, // 124: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	111, // 125: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	113, // 126: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	116, // 127: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	118, // 128: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	120, // 129: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	122, // 130: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	124, // 131: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	130, // 132: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	132, // 133: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	134, // 134: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	136, // 135: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	139, // 136: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	143, // 137: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	145, // 138: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	148, // 139: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	151, // 140: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	153, // 141: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	157, // 142: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	159, // 143: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	162, // 144: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	164, // 145: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	167, // 146: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
-	169, // 147: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
-	171, // 148: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
-	173, // 149: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
-	175, // 150: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
-	183, // 151: kvstore.admin.v1.SecurityService.RevokeCertificate:input_type -> kvstore.admin.v1.RevokeCertificateRequest
-	185, // 152: kvstore.admin.v1.SecurityService.ReinstateCertificate:input_type -> kvstore.admin.v1.ReinstateCertificateRequest
-	187, // 153: kvstore.admin.v1.SecurityService.AllowCertificates:input_type -> kvstore.admin.v1.AllowCertificatesRequest
-	189, // 154: kvstore.admin.v1.SecurityService.ListCertificateRules:input_type -> kvstore.admin.v1.ListCertificateRulesRequest
-	178, // 155: kvstore.admin.v1.SecurityService.GetEncryption:input_type -> kvstore.admin.v1.GetEncryptionRequest
-	193, // 156: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:input_type -> kvstore.admin.v1.LoadHistoryPoliciesRequest
-	196, // 157: kvstore.admin.v1.HistoryBackupService.LoadHistory:input_type -> kvstore.admin.v1.LoadHistoryRequest
-	1,   // 158: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 159: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 160: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 161: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 162: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 163: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 164: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 165: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 166: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 167: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 168: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 169: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	50,  // 170: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	54,  // 171: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 172: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	48,  // 173: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	38,  // 174: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	41,  // 175: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	43,  // 176: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	45,  // 177: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	56,  // 178: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	58,  // 179: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	60,  // 180: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	63,  // 181: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	65,  // 182: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	70,  // 183: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	72,  // 184: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	76,  // 185: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	78,  // 186: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	80,  // 187: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	82,  // 188: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	87,  // 189: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	90,  // 190: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	92,  // 191: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	94,  // 192: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	96,  // 193: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	100, // 194: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	102, // 195: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	104, // 196: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	106, // 197: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	112, // 198: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	114, // 199: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	117, // 200: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	119, // 201: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	121, // 202: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	123, // 203: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	125, // 204: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	131, // 205: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	133, // 206: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	135, // 207: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	137, // 208: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	140, // 209: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	144, // 210: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	146, // 211: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	149, // 212: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	152, // 213: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	154, // 214: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	158, // 215: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	161, // 216: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	163, // 217: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	165, // 218: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	168, // 219: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
-	170, // 220: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
-	172, // 221: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
-	174, // 222: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
-	176, // 223: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
-	184, // 224: kvstore.admin.v1.SecurityService.RevokeCertificate:output_type -> kvstore.admin.v1.RevokeCertificateResponse
-	186, // 225: kvstore.admin.v1.SecurityService.ReinstateCertificate:output_type -> kvstore.admin.v1.ReinstateCertificateResponse
-	188, // 226: kvstore.admin.v1.SecurityService.AllowCertificates:output_type -> kvstore.admin.v1.AllowCertificatesResponse
-	190, // 227: kvstore.admin.v1.SecurityService.ListCertificateRules:output_type -> kvstore.admin.v1.ListCertificateRulesResponse
-	179, // 228: kvstore.admin.v1.SecurityService.GetEncryption:output_type -> kvstore.admin.v1.GetEncryptionResponse
-	195, // 229: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:output_type -> kvstore.admin.v1.LoadHistoryPoliciesResponse
-	198, // 230: kvstore.admin.v1.HistoryBackupService.LoadHistory:output_type -> kvstore.admin.v1.LoadHistoryResponse
-	158, // [158:231] is the sub-list for method output_type
-	85,  // [85:158] is the sub-list for method input_type
-	85,  // [85:85] is the sub-list for extension type_name
-	85,  // [85:85] is the sub-list for extension extendee
-	0,   // [0:85] is the sub-list for field type_name
+	142, // 17: kvstore.admin.v1.GetClusterSettingsResponse.continuous_backup:type_name -> kvstore.admin.v1.ContinuousBackup
+	35,  // 18: kvstore.admin.v1.ClusterSettings.backups:type_name -> kvstore.admin.v1.BackupSchedule
+	34,  // 19: kvstore.admin.v1.ClusterSettings.leader_zones:type_name -> kvstore.admin.v1.LeaderZones
+	35,  // 20: kvstore.admin.v1.UpdateClusterSettingsRequest.backups:type_name -> kvstore.admin.v1.BackupSchedule
+	34,  // 21: kvstore.admin.v1.UpdateClusterSettingsRequest.leader_zones:type_name -> kvstore.admin.v1.LeaderZones
+	39,  // 22: kvstore.admin.v1.SplitClusterRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	39,  // 23: kvstore.admin.v1.SplitClusterResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	46,  // 24: kvstore.admin.v1.GetCheckResponse.groups:type_name -> kvstore.admin.v1.GroupCheck
+	47,  // 25: kvstore.admin.v1.GroupCheck.replicas:type_name -> kvstore.admin.v1.ReplicaCheck
+	33,  // 26: kvstore.admin.v1.UpdateClusterSettingsResponse.settings:type_name -> kvstore.admin.v1.ClusterSettings
+	51,  // 27: kvstore.admin.v1.ListShardsResponse.shards:type_name -> kvstore.admin.v1.Shard
+	52,  // 28: kvstore.admin.v1.Shard.change:type_name -> kvstore.admin.v1.ShardChange
+	61,  // 29: kvstore.admin.v1.GetConfigResponse.values:type_name -> kvstore.admin.v1.ConfigValue
+	66,  // 30: kvstore.admin.v1.ListBackupsResponse.backups:type_name -> kvstore.admin.v1.StoredBackup
+	67,  // 31: kvstore.admin.v1.ListBackupsResponse.running:type_name -> kvstore.admin.v1.RunningBackup
+	68,  // 32: kvstore.admin.v1.ListBackupsResponse.last_failure:type_name -> kvstore.admin.v1.BackupFailure
+	35,  // 33: kvstore.admin.v1.ListBackupsResponse.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	67,  // 34: kvstore.admin.v1.StartBackupResponse.running:type_name -> kvstore.admin.v1.RunningBackup
+	73,  // 35: kvstore.admin.v1.BeginBackupResponse.shards:type_name -> kvstore.admin.v1.BackupShard
+	39,  // 36: kvstore.admin.v1.BeginBackupResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	74,  // 37: kvstore.admin.v1.BackupShard.files:type_name -> kvstore.admin.v1.BackupFile
+	83,  // 38: kvstore.admin.v1.BeginRestoreResponse.slices:type_name -> kvstore.admin.v1.RestoredSlice
+	39,  // 39: kvstore.admin.v1.BeginRestoreResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	86,  // 40: kvstore.admin.v1.LoadRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedRow
+	85,  // 41: kvstore.admin.v1.LoadRowsRequest.leases:type_name -> kvstore.admin.v1.LoadedLease
+	89,  // 42: kvstore.admin.v1.LoadRequestIdsRequest.ids:type_name -> kvstore.admin.v1.LoadedRequestId
+	35,  // 43: kvstore.admin.v1.RestoreMetadataRequest.schedule:type_name -> kvstore.admin.v1.BackupSchedule
+	91,  // 44: kvstore.admin.v1.RestoreMetadataRequest.end:type_name -> kvstore.admin.v1.EndRestoreRequest
+	94,  // 45: kvstore.admin.v1.RestoreMetadataRequest.revocations:type_name -> kvstore.admin.v1.BackupRevocations
+	98,  // 46: kvstore.admin.v1.ListSlowResponse.calls:type_name -> kvstore.admin.v1.SlowCall
+	99,  // 47: kvstore.admin.v1.SlowCall.stages:type_name -> kvstore.admin.v1.WriteStages
+	109, // 48: kvstore.admin.v1.GetAccessResponse.roles:type_name -> kvstore.admin.v1.Role
+	110, // 49: kvstore.admin.v1.GetAccessResponse.users:type_name -> kvstore.admin.v1.User
+	111, // 50: kvstore.admin.v1.GetAccessResponse.tokens:type_name -> kvstore.admin.v1.Token
+	108, // 51: kvstore.admin.v1.Role.changed:type_name -> kvstore.admin.v1.Change
+	108, // 52: kvstore.admin.v1.User.changed:type_name -> kvstore.admin.v1.Change
+	108, // 53: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
+	116, // 54: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
+	116, // 55: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
+	129, // 56: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
+	154, // 57: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
+	127, // 58: kvstore.admin.v1.GetClusterHealthResponse.resharding:type_name -> kvstore.admin.v1.Resharding
+	128, // 59: kvstore.admin.v1.GetClusterHealthResponse.recommendation:type_name -> kvstore.admin.v1.ShardRecommendation
+	39,  // 60: kvstore.admin.v1.Resharding.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	130, // 61: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
+	133, // 62: kvstore.admin.v1.PredictHistoryResponse.tenants:type_name -> kvstore.admin.v1.BlockedTenant
+	142, // 63: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	146, // 64: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
+	145, // 65: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
+	142, // 66: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	151, // 67: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
+	204, // 68: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	39,  // 69: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	39,  // 70: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	160, // 71: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
+	159, // 72: kvstore.admin.v1.PredictSplitResponse.disks:type_name -> kvstore.admin.v1.SplitDiskSpace
+	39,  // 73: kvstore.admin.v1.PredictSplitResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	164, // 74: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	170, // 75: kvstore.admin.v1.LoadEtcdRowsRequest.history:type_name -> kvstore.admin.v1.LoadedEtcdHistory
+	86,  // 76: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
+	164, // 77: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	181, // 78: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
+	184, // 79: kvstore.admin.v1.GetEncryptionResponse.nodes:type_name -> kvstore.admin.v1.NodeEncryption
+	6,   // 80: kvstore.admin.v1.GetEncryptionResponse.silent:type_name -> kvstore.admin.v1.SilentNode
+	186, // 81: kvstore.admin.v1.GetEncryptionResponse.keys:type_name -> kvstore.admin.v1.KeySummary
+	185, // 82: kvstore.admin.v1.NodeEncryption.keys:type_name -> kvstore.admin.v1.KeyUsage
+	195, // 83: kvstore.admin.v1.ListCertificateRulesResponse.revoked:type_name -> kvstore.admin.v1.RevokedCertificate
+	196, // 84: kvstore.admin.v1.ListCertificateRulesResponse.cutoffs:type_name -> kvstore.admin.v1.CertificateCutoff
+	108, // 85: kvstore.admin.v1.RevokedCertificate.changed:type_name -> kvstore.admin.v1.Change
+	198, // 86: kvstore.admin.v1.LoadHistoryPoliciesRequest.policies:type_name -> kvstore.admin.v1.LoadedHistoryPolicy
+	201, // 87: kvstore.admin.v1.LoadHistoryRequest.records:type_name -> kvstore.admin.v1.LoadedHistoryRecord
+	0,   // 88: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 89: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 90: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 91: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 92: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 93: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 94: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 95: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 96: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 97: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 98: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 99: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	49,  // 100: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	53,  // 101: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 102: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	36,  // 103: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	37,  // 104: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	40,  // 105: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	42,  // 106: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	44,  // 107: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	55,  // 108: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	57,  // 109: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	59,  // 110: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	62,  // 111: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	64,  // 112: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	69,  // 113: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	71,  // 114: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	75,  // 115: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	77,  // 116: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	79,  // 117: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	81,  // 118: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	84,  // 119: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	88,  // 120: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	91,  // 121: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	93,  // 122: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	96,  // 123: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	100, // 124: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	102, // 125: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	104, // 126: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	106, // 127: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	112, // 128: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	114, // 129: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	117, // 130: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	119, // 131: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	121, // 132: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	123, // 133: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	125, // 134: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	134, // 135: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	136, // 136: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	138, // 137: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	140, // 138: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	143, // 139: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	147, // 140: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	149, // 141: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	152, // 142: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	155, // 143: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	157, // 144: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	131, // 145: kvstore.admin.v1.MaintenanceService.PredictHistory:input_type -> kvstore.admin.v1.PredictHistoryRequest
+	161, // 146: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	163, // 147: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	166, // 148: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	168, // 149: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	171, // 150: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
+	173, // 151: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
+	175, // 152: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
+	177, // 153: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
+	179, // 154: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
+	187, // 155: kvstore.admin.v1.SecurityService.RevokeCertificate:input_type -> kvstore.admin.v1.RevokeCertificateRequest
+	189, // 156: kvstore.admin.v1.SecurityService.ReinstateCertificate:input_type -> kvstore.admin.v1.ReinstateCertificateRequest
+	191, // 157: kvstore.admin.v1.SecurityService.AllowCertificates:input_type -> kvstore.admin.v1.AllowCertificatesRequest
+	193, // 158: kvstore.admin.v1.SecurityService.ListCertificateRules:input_type -> kvstore.admin.v1.ListCertificateRulesRequest
+	182, // 159: kvstore.admin.v1.SecurityService.GetEncryption:input_type -> kvstore.admin.v1.GetEncryptionRequest
+	197, // 160: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:input_type -> kvstore.admin.v1.LoadHistoryPoliciesRequest
+	200, // 161: kvstore.admin.v1.HistoryBackupService.LoadHistory:input_type -> kvstore.admin.v1.LoadHistoryRequest
+	1,   // 162: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 163: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 164: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 165: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 166: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 167: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 168: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 169: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 170: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 171: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 172: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 173: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	50,  // 174: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	54,  // 175: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 176: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	48,  // 177: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	38,  // 178: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	41,  // 179: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	43,  // 180: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	45,  // 181: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	56,  // 182: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	58,  // 183: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	60,  // 184: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	63,  // 185: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	65,  // 186: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	70,  // 187: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	72,  // 188: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	76,  // 189: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	78,  // 190: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	80,  // 191: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	82,  // 192: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	87,  // 193: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	90,  // 194: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	92,  // 195: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	95,  // 196: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	97,  // 197: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	101, // 198: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	103, // 199: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	105, // 200: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	107, // 201: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	113, // 202: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	115, // 203: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	118, // 204: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	120, // 205: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	122, // 206: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	124, // 207: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	126, // 208: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	135, // 209: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	137, // 210: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	139, // 211: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	141, // 212: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	144, // 213: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	148, // 214: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	150, // 215: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	153, // 216: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	156, // 217: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	158, // 218: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	132, // 219: kvstore.admin.v1.MaintenanceService.PredictHistory:output_type -> kvstore.admin.v1.PredictHistoryResponse
+	162, // 220: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	165, // 221: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	167, // 222: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	169, // 223: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	172, // 224: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
+	174, // 225: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
+	176, // 226: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
+	178, // 227: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
+	180, // 228: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
+	188, // 229: kvstore.admin.v1.SecurityService.RevokeCertificate:output_type -> kvstore.admin.v1.RevokeCertificateResponse
+	190, // 230: kvstore.admin.v1.SecurityService.ReinstateCertificate:output_type -> kvstore.admin.v1.ReinstateCertificateResponse
+	192, // 231: kvstore.admin.v1.SecurityService.AllowCertificates:output_type -> kvstore.admin.v1.AllowCertificatesResponse
+	194, // 232: kvstore.admin.v1.SecurityService.ListCertificateRules:output_type -> kvstore.admin.v1.ListCertificateRulesResponse
+	183, // 233: kvstore.admin.v1.SecurityService.GetEncryption:output_type -> kvstore.admin.v1.GetEncryptionResponse
+	199, // 234: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:output_type -> kvstore.admin.v1.LoadHistoryPoliciesResponse
+	202, // 235: kvstore.admin.v1.HistoryBackupService.LoadHistory:output_type -> kvstore.admin.v1.LoadHistoryResponse
+	162, // [162:236] is the sub-list for method output_type
+	88,  // [88:162] is the sub-list for method input_type
+	88,  // [88:88] is the sub-list for extension type_name
+	88,  // [88:88] is the sub-list for extension extendee
+	0,   // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -14052,23 +14439,24 @@ func file_kvstore_admin_v1_admin_proto_init() {
 		(*LoadedRow_Raw)(nil),
 	}
 	file_kvstore_admin_v1_admin_proto_msgTypes[93].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[116].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[126].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[128].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[117].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[127].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[129].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[136].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[150].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[153].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[155].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[163].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[194].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[130].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[131].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[140].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[154].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[157].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[159].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[167].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[198].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   201,
+			NumMessages:   205,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

@@ -2030,6 +2030,7 @@ const (
 	MaintenanceService_RecordRestore_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/RecordRestore"
 	MaintenanceService_PostponeSplit_FullMethodName       = "/kvstore.admin.v1.MaintenanceService/PostponeSplit"
 	MaintenanceService_PredictSplit_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/PredictSplit"
+	MaintenanceService_PredictHistory_FullMethodName      = "/kvstore.admin.v1.MaintenanceService/PredictHistory"
 	MaintenanceService_GetEtcdMode_FullMethodName         = "/kvstore.admin.v1.MaintenanceService/GetEtcdMode"
 	MaintenanceService_LoadEtcdRows_FullMethodName        = "/kvstore.admin.v1.MaintenanceService/LoadEtcdRows"
 	MaintenanceService_VerifyMigration_FullMethodName     = "/kvstore.admin.v1.MaintenanceService/VerifyMigration"
@@ -2047,7 +2048,8 @@ type MaintenanceServiceClient interface {
 	GetClusterHealth(ctx context.Context, in *GetClusterHealthRequest, opts ...grpc.CallOption) (*GetClusterHealthResponse, error)
 	// Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
 	// replaced automatically while it is down. Returns once the decision is committed. Idempotent.
-	// FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+	// FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
+	// is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
 	CordonNode(ctx context.Context, in *CordonNodeRequest, opts ...grpc.CallOption) (*CordonNodeResponse, error)
 	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
 	UncordonNode(ctx context.Context, in *UncordonNodeRequest, opts ...grpc.CallOption) (*UncordonNodeResponse, error)
@@ -2073,6 +2075,9 @@ type MaintenanceServiceClient interface {
 	// Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
 	// Changes nothing, and succeeds even if a node lacks that space.
 	PredictSplit(ctx context.Context, in *PredictSplitRequest, opts ...grpc.CallOption) (*PredictSplitResponse, error)
+	// Finds the tenants that a new history policy would bring to their byte limit, because it records
+	// a version of every existing key. Changes nothing.
+	PredictHistory(ctx context.Context, in *PredictHistoryRequest, opts ...grpc.CallOption) (*PredictHistoryResponse, error)
 	// Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum.
 	GetEtcdMode(ctx context.Context, in *GetEtcdModeRequest, opts ...grpc.CallOption) (*GetEtcdModeResponse, error)
 	// Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
@@ -2204,6 +2209,16 @@ func (c *maintenanceServiceClient) PredictSplit(ctx context.Context, in *Predict
 	return out, nil
 }
 
+func (c *maintenanceServiceClient) PredictHistory(ctx context.Context, in *PredictHistoryRequest, opts ...grpc.CallOption) (*PredictHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PredictHistoryResponse)
+	err := c.cc.Invoke(ctx, MaintenanceService_PredictHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *maintenanceServiceClient) GetEtcdMode(ctx context.Context, in *GetEtcdModeRequest, opts ...grpc.CallOption) (*GetEtcdModeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetEtcdModeResponse)
@@ -2255,7 +2270,8 @@ type MaintenanceServiceServer interface {
 	GetClusterHealth(context.Context, *GetClusterHealthRequest) (*GetClusterHealthResponse, error)
 	// Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
 	// replaced automatically while it is down. Returns once the decision is committed. Idempotent.
-	// FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+	// FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
+	// is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
 	CordonNode(context.Context, *CordonNodeRequest) (*CordonNodeResponse, error)
 	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
 	UncordonNode(context.Context, *UncordonNodeRequest) (*UncordonNodeResponse, error)
@@ -2281,6 +2297,9 @@ type MaintenanceServiceServer interface {
 	// Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
 	// Changes nothing, and succeeds even if a node lacks that space.
 	PredictSplit(context.Context, *PredictSplitRequest) (*PredictSplitResponse, error)
+	// Finds the tenants that a new history policy would bring to their byte limit, because it records
+	// a version of every existing key. Changes nothing.
+	PredictHistory(context.Context, *PredictHistoryRequest) (*PredictHistoryResponse, error)
 	// Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum.
 	GetEtcdMode(context.Context, *GetEtcdModeRequest) (*GetEtcdModeResponse, error)
 	// Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
@@ -2334,6 +2353,9 @@ func (UnimplementedMaintenanceServiceServer) PostponeSplit(context.Context, *Pos
 }
 func (UnimplementedMaintenanceServiceServer) PredictSplit(context.Context, *PredictSplitRequest) (*PredictSplitResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method PredictSplit not implemented")
+}
+func (UnimplementedMaintenanceServiceServer) PredictHistory(context.Context, *PredictHistoryRequest) (*PredictHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PredictHistory not implemented")
 }
 func (UnimplementedMaintenanceServiceServer) GetEtcdMode(context.Context, *GetEtcdModeRequest) (*GetEtcdModeResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method GetEtcdMode not implemented")
@@ -2566,6 +2588,24 @@ func _MaintenanceService_PredictSplit_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _MaintenanceService_PredictHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PredictHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MaintenanceServiceServer).PredictHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: MaintenanceService_PredictHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MaintenanceServiceServer).PredictHistory(ctx, req.(*PredictHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _MaintenanceService_GetEtcdMode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetEtcdModeRequest)
 	if err := dec(in); err != nil {
@@ -2688,6 +2728,10 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PredictSplit",
 			Handler:    _MaintenanceService_PredictSplit_Handler,
+		},
+		{
+			MethodName: "PredictHistory",
+			Handler:    _MaintenanceService_PredictHistory_Handler,
 		},
 		{
 			MethodName: "GetEtcdMode",

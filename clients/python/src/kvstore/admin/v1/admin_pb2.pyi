@@ -967,17 +967,29 @@ class GetClusterSettingsResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     SETTINGS_FIELD_NUMBER: builtins.int
+    CONTINUOUS_BACKUP_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
+    revision: builtins.int
+    """Identifies both fields. With this value in the header `If-Match`, UpdateClusterSettings and
+    SetContinuousBackup fail with VERSION_MISMATCH if a setting has changed.
+    """
     @property
     def settings(self) -> global___ClusterSettings:
         """The current settings."""
+
+    @property
+    def continuous_backup(self) -> global___ContinuousBackup:
+        """The settings of continuous backup. Absent if it is disabled."""
 
     def __init__(
         self,
         *,
         settings: global___ClusterSettings | None = ...,
+        continuous_backup: global___ContinuousBackup | None = ...,
+        revision: builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["continuous_backup", b"continuous_backup", "settings", b"settings"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["continuous_backup", b"continuous_backup", "revision", b"revision", "settings", b"settings"]) -> None: ...
 
 global___GetClusterSettingsResponse = GetClusterSettingsResponse
 
@@ -1460,6 +1472,9 @@ class UpdateClusterSettingsResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     SETTINGS_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
+    revision: builtins.int
+    """The revision after the change; see GetClusterSettingsResponse."""
     @property
     def settings(self) -> global___ClusterSettings:
         """The settings after the change."""
@@ -1468,9 +1483,10 @@ class UpdateClusterSettingsResponse(google.protobuf.message.Message):
         self,
         *,
         settings: global___ClusterSettings | None = ...,
+        revision: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["revision", b"revision", "settings", b"settings"]) -> None: ...
 
 global___UpdateClusterSettingsResponse = UpdateClusterSettingsResponse
 
@@ -2672,6 +2688,7 @@ class RestoreMetadataRequest(google.protobuf.message.Message):
     SCHEDULE_FIELD_NUMBER: builtins.int
     END_FIELD_NUMBER: builtins.int
     VALIDATE_ONLY_FIELD_NUMBER: builtins.int
+    REVOCATIONS_FIELD_NUMBER: builtins.int
     access: builtins.str
     """Roles, users and tokens, as in BeginBackupResponse. They replace those of the cluster."""
     validate_only: builtins.bool
@@ -2686,6 +2703,10 @@ class RestoreMetadataRequest(google.protobuf.message.Message):
         users may not include the client.
         """
 
+    @property
+    def revocations(self) -> global___BackupRevocations:
+        """The credentials that must not become valid. If absent, `access` is restored as it is."""
+
     def __init__(
         self,
         *,
@@ -2693,12 +2714,41 @@ class RestoreMetadataRequest(google.protobuf.message.Message):
         schedule: global___BackupSchedule | None = ...,
         end: global___EndRestoreRequest | None = ...,
         validate_only: builtins.bool = ...,
+        revocations: global___BackupRevocations | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "schedule", b"schedule"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "schedule", b"schedule", "validate_only", b"validate_only"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "revocations", b"revocations", "schedule", b"schedule"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "revocations", b"revocations", "schedule", b"schedule", "validate_only", b"validate_only"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_access", b"_access"]) -> typing.Literal["access"] | None: ...
 
 global___RestoreMetadataRequest = RestoreMetadataRequest
+
+@typing.final
+class BackupRevocations(google.protobuf.message.Message):
+    """Identifies the credentials that a backed-up cluster has revoked or disabled."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ACCESS_FIELD_NUMBER: builtins.int
+    CLUSTER_FIELD_NUMBER: builtins.int
+    LIVE_FIELD_NUMBER: builtins.int
+    access: builtins.str
+    """The newest known roles, users and tokens of that cluster, as in BeginBackupResponse."""
+    cluster: builtins.str
+    """That cluster's id."""
+    live: builtins.bool
+    """True if the keys are restored with ordinary writes. The revocations then apply only if the users
+    of the receiving cluster have never been changed.
+    """
+    def __init__(
+        self,
+        *,
+        access: builtins.str = ...,
+        cluster: builtins.str = ...,
+        live: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["access", b"access", "cluster", b"cluster", "live", b"live"]) -> None: ...
+
+global___BackupRevocations = BackupRevocations
 
 @typing.final
 class RestoreMetadataResponse(google.protobuf.message.Message):
@@ -2707,6 +2757,9 @@ class RestoreMetadataResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     PENDING_FIELD_NUMBER: builtins.int
+    SUPPORTS_REVOCATIONS_FIELD_NUMBER: builtins.int
+    supports_revocations: builtins.bool
+    """True if the node supports `revocations`, which releases before 0.8.0 ignore."""
     @property
     def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The nodes that have not confirmed the restored users, including nodes that are down."""
@@ -2715,8 +2768,9 @@ class RestoreMetadataResponse(google.protobuf.message.Message):
         self,
         *,
         pending: collections.abc.Iterable[builtins.str] | None = ...,
+        supports_revocations: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["pending", b"pending", "supports_revocations", b"supports_revocations"]) -> None: ...
 
 global___RestoreMetadataResponse = RestoreMetadataResponse
 
@@ -3790,20 +3844,110 @@ class PeerLink(google.protobuf.message.Message):
 global___PeerLink = PeerLink
 
 @typing.final
+class PredictHistoryRequest(google.protobuf.message.Message):
+    """The keys of a new history policy."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """See EnableHistoryRequest."""
+    pattern: builtins.str
+    """See EnableHistoryRequest."""
+    delimiter: builtins.str
+    """See EnableHistoryRequest."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str | None = ...,
+        pattern: builtins.str = ...,
+        delimiter: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "delimiter", b"delimiter", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___PredictHistoryRequest = PredictHistoryRequest
+
+@typing.final
+class PredictHistoryResponse(google.protobuf.message.Message):
+    """The tenants that a new history policy would block. Empty if the policy exists."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TENANTS_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    COMPLETE_FIELD_NUMBER: builtins.int
+    count: builtins.int
+    """The number of tenants."""
+    complete: builtins.bool
+    """False if the time did not suffice to examine every tenant."""
+    @property
+    def tenants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BlockedTenant]:
+        """The first 100 of the tenants."""
+
+    def __init__(
+        self,
+        *,
+        tenants: collections.abc.Iterable[global___BlockedTenant] | None = ...,
+        count: builtins.int = ...,
+        complete: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["complete", b"complete", "count", b"count", "tenants", b"tenants"]) -> None: ...
+
+global___PredictHistoryResponse = PredictHistoryResponse
+
+@typing.final
+class BlockedTenant(google.protobuf.message.Message):
+    """A tenant that would be at or above its byte limit."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    PREDICTED_BYTES_FIELD_NUMBER: builtins.int
+    MAX_BYTES_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix of the tenant's keys."""
+    bytes: builtins.int
+    """The tenant's current bytes."""
+    predicted_bytes: builtins.int
+    """The tenant's estimated bytes with the history."""
+    max_bytes: builtins.int
+    """The tenant's limit."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        bytes: builtins.int = ...,
+        predicted_bytes: builtins.int = ...,
+        max_bytes: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "max_bytes", b"max_bytes", "predicted_bytes", b"predicted_bytes", "prefix", b"prefix"]) -> None: ...
+
+global___BlockedTenant = BlockedTenant
+
+@typing.final
 class CordonNodeRequest(google.protobuf.message.Message):
     """Identifies a node to cordon."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     ID_FIELD_NUMBER: builtins.int
+    FORCE_FIELD_NUMBER: builtins.int
     id: builtins.str
     """The node's id."""
+    force: builtins.bool
+    """Cordons the node even if stopping it would leave a group without a quorum."""
     def __init__(
         self,
         *,
         id: builtins.str = ...,
+        force: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["force", b"force", "id", b"id"]) -> None: ...
 
 global___CordonNodeRequest = CordonNodeRequest
 
@@ -3813,9 +3957,17 @@ class CordonNodeResponse(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    SAFE_TO_STOP_FIELD_NUMBER: builtins.int
+    safe_to_stop: builtins.bool
+    """True if every group keeps its quorum without the node. False with `force`, and from releases up
+    to 0.7.0, which do not check that.
+    """
     def __init__(
         self,
+        *,
+        safe_to_stop: builtins.bool = ...,
     ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["safe_to_stop", b"safe_to_stop"]) -> None: ...
 
 global___CordonNodeResponse = CordonNodeResponse
 
@@ -3960,14 +4112,18 @@ class GetContinuousBackupRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     SETTINGS_ONLY_FIELD_NUMBER: builtins.int
+    BEFORE_MS_FIELD_NUMBER: builtins.int
     settings_only: builtins.bool
     """If true, the node does not read its backup target, and `windows` is empty."""
+    before_ms: builtins.int
+    """The time for `point_before_ms`, in milliseconds since the Unix epoch."""
     def __init__(
         self,
         *,
         settings_only: builtins.bool = ...,
+        before_ms: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["settings_only", b"settings_only"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["before_ms", b"before_ms", "settings_only", b"settings_only"]) -> None: ...
 
 global___GetContinuousBackupRequest = GetContinuousBackupRequest
 
@@ -3982,10 +4138,13 @@ class GetContinuousBackupResponse(google.protobuf.message.Message):
     TARGET_ERROR_FIELD_NUMBER: builtins.int
     ARCHIVER_ERROR_FIELD_NUMBER: builtins.int
     GAPS_FIELD_NUMBER: builtins.int
+    POINT_BEFORE_MS_FIELD_NUMBER: builtins.int
     target_error: builtins.str
     """The reason why the target cannot be listed, in which case `windows` is empty. Empty otherwise."""
     archiver_error: builtins.str
     """The reason why no new restore points are being written. Empty if there is no known problem."""
+    point_before_ms: builtins.int
+    """The time of the last restorable point before `before_ms`, or 0 if there is none."""
     @property
     def settings(self) -> global___ContinuousBackup:
         """The settings. Absent if continuous backup is disabled."""
@@ -4008,9 +4167,10 @@ class GetContinuousBackupResponse(google.protobuf.message.Message):
         target_error: builtins.str = ...,
         archiver_error: builtins.str = ...,
         gaps: collections.abc.Iterable[global___RestoreGap] | None = ...,
+        point_before_ms: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["archiver_error", b"archiver_error", "gaps", b"gaps", "settings", b"settings", "target_error", b"target_error", "windows", b"windows"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["archiver_error", b"archiver_error", "gaps", b"gaps", "point_before_ms", b"point_before_ms", "settings", b"settings", "target_error", b"target_error", "windows", b"windows"]) -> None: ...
 
 global___GetContinuousBackupResponse = GetContinuousBackupResponse
 

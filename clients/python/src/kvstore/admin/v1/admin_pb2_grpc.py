@@ -1711,6 +1711,11 @@ class MaintenanceServiceStub(object):
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.SerializeToString,
                 response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.FromString,
                 )
+        self.PredictHistory = channel.unary_unary(
+                '/kvstore.admin.v1.MaintenanceService/PredictHistory',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictHistoryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictHistoryResponse.FromString,
+                )
         self.GetEtcdMode = channel.unary_unary(
                 '/kvstore.admin.v1.MaintenanceService/GetEtcdMode',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEtcdModeRequest.SerializeToString,
@@ -1748,7 +1753,8 @@ class MaintenanceServiceServicer(object):
     def CordonNode(self, request, context):
         """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
         replaced automatically while it is down. Returns once the decision is committed. Idempotent.
-        FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+        FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
+        is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1818,6 +1824,14 @@ class MaintenanceServiceServicer(object):
     def PredictSplit(self, request, context):
         """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
         Changes nothing, and succeeds even if a node lacks that space.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PredictHistory(self, request, context):
+        """Finds the tenants that a new history policy would bring to their byte limit, because it records
+        a version of every existing key. Changes nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1911,6 +1925,11 @@ def add_MaintenanceServiceServicer_to_server(servicer, server):
                     servicer.PredictSplit,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.FromString,
                     response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.SerializeToString,
+            ),
+            'PredictHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.PredictHistory,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictHistoryRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictHistoryResponse.SerializeToString,
             ),
             'GetEtcdMode': grpc.unary_unary_rpc_method_handler(
                     servicer.GetEtcdMode,
@@ -2127,6 +2146,23 @@ class MaintenanceService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/PredictSplit',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictSplitResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PredictHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.MaintenanceService/PredictHistory',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictHistoryRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.PredictHistoryResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -1186,7 +1186,8 @@ class MaintenanceServiceStub:
     ]
     """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
     replaced automatically while it is down. Returns once the decision is committed. Idempotent.
-    FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+    FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
+    is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
     """
 
     UncordonNode: grpc.UnaryUnaryMultiCallable[
@@ -1254,6 +1255,14 @@ class MaintenanceServiceStub:
     Changes nothing, and succeeds even if a node lacks that space.
     """
 
+    PredictHistory: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.PredictHistoryRequest,
+        kvstore.admin.v1.admin_pb2.PredictHistoryResponse,
+    ]
+    """Finds the tenants that a new history policy would bring to their byte limit, because it records
+    a version of every existing key. Changes nothing.
+    """
+
     GetEtcdMode: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
         kvstore.admin.v1.admin_pb2.GetEtcdModeResponse,
@@ -1301,7 +1310,8 @@ class MaintenanceServiceAsyncStub:
     ]
     """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
     replaced automatically while it is down. Returns once the decision is committed. Idempotent.
-    FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+    FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
+    is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
     """
 
     UncordonNode: grpc.aio.UnaryUnaryMultiCallable[
@@ -1369,6 +1379,14 @@ class MaintenanceServiceAsyncStub:
     Changes nothing, and succeeds even if a node lacks that space.
     """
 
+    PredictHistory: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.PredictHistoryRequest,
+        kvstore.admin.v1.admin_pb2.PredictHistoryResponse,
+    ]
+    """Finds the tenants that a new history policy would bring to their byte limit, because it records
+    a version of every existing key. Changes nothing.
+    """
+
     GetEtcdMode: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
         kvstore.admin.v1.admin_pb2.GetEtcdModeResponse,
@@ -1420,7 +1438,8 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.CordonNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CordonNodeResponse]]:
         """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
         replaced automatically while it is down. Returns once the decision is committed. Idempotent.
-        FAILED_PRECONDITION if no other node could lead one of its groups, and below cluster version 4.
+        FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
+        is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
         """
 
     @abc.abstractmethod
@@ -1504,6 +1523,16 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.PredictSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PredictSplitResponse]]:
         """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
         Changes nothing, and succeeds even if a node lacks that space.
+        """
+
+    @abc.abstractmethod
+    def PredictHistory(
+        self,
+        request: kvstore.admin.v1.admin_pb2.PredictHistoryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.PredictHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PredictHistoryResponse]]:
+        """Finds the tenants that a new history policy would bring to their byte limit, because it records
+        a version of every existing key. Changes nothing.
         """
 
     @abc.abstractmethod
