@@ -51,5 +51,5 @@ pub use self::format::{PointName, format_time};
 pub use self::index::{PointIndex, RestoreTime};
 pub use self::latest::DataVersion;
 pub(super) use self::overlay::{Overlay, OverlayDocument};
-pub use self::users::latest_users;
+pub use self::users::{LatestUsers, latest_users};
 pub use self::verify::check_points;

@@ -4,6 +4,7 @@
 //! predecessor has the document itself, which may be much larger than the changes of an interval.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::stream::{self, StreamExt as _};
 use serde::{Deserialize, Serialize};
@@ -60,40 +61,56 @@ impl PointUsers {
     }
 }
 
+/// The newest readable users of a backed-up cluster.
+pub struct LatestUsers {
+    /// The roles, users and tokens.
+    pub document: Document,
+    /// False if the target may have newer users, because a later backup or the newest point is
+    /// unreadable, or because the history is ambiguous.
+    pub is_complete: bool,
+}
+
 /// Returns the newest users that `target` has of the cluster that `restored` belongs to. They show
 /// which credentials were revoked after `restored`. `history` selects among copies of the cluster.
-///
-/// Returns `None` if that is unknown, because the newest point is corrupt or the history is ambiguous.
 pub async fn latest_users(
     target: &BackupTarget,
     restored: &BackupManifest,
     history: Option<&str>,
-) -> Result<Option<Document>> {
-    let mut newest = restored.clone();
+) -> Result<LatestUsers> {
+    let listings = list(target).await?;
+    let mut newest = restored;
     let order = |backup: &BackupManifest| (DataVersion::of_backup(backup), backup.made_ms);
-    // An unreadable manifest must not prevent the restore of an intact backup.
-    for backup in list(target).await?.into_iter().filter_map(|listing| listing.contents.ok()) {
-        if backup.cluster == restored.cluster && order(&backup) > order(&newest) {
+    for backup in listings.iter().filter_map(|listing| listing.contents.as_ref().ok()) {
+        if backup.cluster == restored.cluster && order(backup) > order(newest) {
             newest = backup;
         }
     }
 
+    let began = UNIX_EPOCH + Duration::from_millis(newest.made_ms);
+    let of_backups = LatestUsers {
+        document: newest.users.clone().unwrap_or_default(),
+        is_complete: !listings.iter().any(|it| it.contents.is_err() && it.written > began),
+    };
+
     let index = PointIndex::of_cluster(target, restored.cluster).await?;
     if index.has_diverged() && history.is_none() {
-        return Ok(None);
+        return Ok(LatestUsers { is_complete: false, ..of_backups });
     }
     let points = index.select_history(target, RestoreTime::Latest, history).await?;
 
     let of_point = async {
         let latest = points.latest(target, SystemClock.now().as_millis()).await?;
         // A backup does not record its history, so it may belong to another copy.
-        match latest.filter(|point| history.is_some() || point.follows(&newest)) {
+        match latest.filter(|point| history.is_some() || point.follows(newest)) {
             Some(point) => index.users_at(target, point.name()).await,
             None => Ok(None),
         }
     };
-    let users = unless_corrupt(of_point.await)?;
-    Ok(users.map(|users| users.or(newest.users).unwrap_or_default()))
+    Ok(match unless_corrupt(of_point.await)? {
+        Some(Some(document)) => LatestUsers { document, ..of_backups },
+        Some(None) => of_backups,
+        None => LatestUsers { is_complete: false, ..of_backups },
+    })
 }
 
 impl PointIndex {

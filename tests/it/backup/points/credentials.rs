@@ -61,6 +61,14 @@ fn revoked_admin_certificate_reads_no_restored_key() {
         let stolen = new.run("stolen", "get secret");
         assert!(stolen.code != 0 && stolen.out.is_empty(), "{data}: {}", stolen.err);
     }
+
+    // Only the later backup has the revocation.
+    let manifests = files(&root.join("target"), "json");
+    let later = manifests.iter().find(|path| !path.ends_with("before.json")).expect("a manifest");
+    fs::write(later, "corrupt").expect("written");
+    let refused =
+        SecuredNode::start(root, "unknown").run(ADMIN, "backup restore target --name before");
+    assert!(refused.code == 2 && refused.err.contains("revocations"), "{}", refused.err);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

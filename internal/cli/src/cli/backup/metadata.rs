@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::access::Document;
-use crate::backup::points::latest_users;
+use crate::backup::points::{LatestUsers, latest_users};
 use crate::backup::{BackupManifest, BackupManifestExt as _, BackupTarget, SavedSettings};
 use crate::cli::access::warn_pending_nodes;
 use crate::cli::confirmation::ConfirmationArgs;
@@ -43,10 +43,8 @@ impl Revocations {
         restored: &BackupManifest,
         history: Option<&str>,
     ) -> Result<Self> {
-        let latest = latest_users(target, restored, history).await?;
-        let is_complete = latest.is_some();
-        let latest = latest.or_else(|| restored.users.clone()).unwrap_or_default();
-        Ok(Self { cluster: restored.cluster, latest, is_complete })
+        let LatestUsers { document, is_complete } = latest_users(target, restored, history).await?;
+        Ok(Self { cluster: restored.cluster, latest: document, is_complete })
     }
 
     /// Asks before a restore that could revive credentials in a cluster that authenticates clients.
@@ -59,7 +57,7 @@ impl Revocations {
             return Ok(());
         }
 
-        let action = "restore without the revocations that followed this data, because the newest restore point is corrupt or the target has several histories";
+        let action = "restore without the revocations that followed this data, because a later backup or restore point is unreadable or the target has several histories";
         if confirmation.dry_run {
             print_message(&format!("this would {action}"));
             return Ok(());
