@@ -1,8 +1,6 @@
 //! Tests browser protections: allowed origins can read responses (CORS), and other origins cannot
 //! write (CSRF).
 
-use std::net::Ipv4Addr;
-
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -103,25 +101,15 @@ async fn a_page_can_read_that_the_node_is_overloaded() {
     slow.abort();
 }
 
-/// Returns the URL of `path` at an address of this machine that is not loopback, as a published
-/// port of a container delivers its connections.
-fn published(node: &TestNode, path: &str) -> Option<String> {
-    let addresses = std::process::Command::new("hostname").arg("-I").output().ok()?.stdout;
-    let addresses = String::from_utf8(addresses).ok()?;
-    let own = addresses.split_whitespace().find(|it| it.parse::<Ipv4Addr>().is_ok())?;
-    Some(node.url(path).replace("0.0.0.0", own))
-}
-
+/// `scripts/compose-smoke` repeats the main cases behind a container's published port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dns_rebinding_to_a_published_port_is_rejected() {
+async fn only_browsers_need_a_known_host_name() {
     type Header = (&'static str, &'static str);
     const BROWSER: Header = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
     const FOREIGN: &str = "elsewhere.example";
 
-    let node = TestNode::with(&["server.address=0.0.0.0", "kvstore.cluster.insecure=true"]).await;
-    // On a machine without a network, only the headers are tested.
-    let path = "/api/v1/json/k";
-    let url = published(&node, path).unwrap_or_else(|| node.url(path));
+    let node = TestNode::start().await;
+    let url = node.url("/api/v1/json/k");
     let client = Client::builder().no_proxy().build().expect("a client");
 
     let powershell = ("user-agent", "Mozilla/5.0 (Windows NT 10.0; en-US) PowerShell/7.4.0");
