@@ -35,9 +35,8 @@ async fn outlast_replacement_timer(cluster: &mut Cluster) {
     }
     cluster.kvstore_until_ok(&["cluster", "settings", "--replace-after", "30m"]).await;
 
-    let cordoned = cluster.done(&["node", "cordon", "n3", "-o", "json"]).await;
-    assert!(cordoned.contains("2 of 2 shards without a quorum, because n4 is down"), "{cordoned}");
-    cluster.kvstore_until_ok(&["node", "uncordon", "n3"]).await;
+    let error = cluster.kvstore(&["node", "cordon", "n3"]).await.expect_err("n4 is down");
+    assert!(error.contains("2 of 2 shards without a quorum, because n4 is down"), "{error}");
 
     cluster.start_node(3);
     cluster.ready().await;
