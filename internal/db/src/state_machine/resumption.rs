@@ -42,6 +42,23 @@ fn decode_numbers<const COUNT: usize>(row: &[u8]) -> Result<[u64; COUNT]> {
 }
 
 impl CommandBatch<'_> {
+    /// True if the shard is empty, because it waits for the first rows of a resharding or a restore.
+    pub(super) fn awaits_first_rows(&self) -> Result<bool> {
+        let Some(copying) = self.head.copying().filter(|it| it.parts == Some(0)) else {
+            return Ok(false);
+        };
+
+        // Nodes below cluster version 8 trust the count, and all replicas must decide alike.
+        if !self.rules.is_version_8() {
+            return Ok(true);
+        }
+
+        // A resumed attempt counts its parts from 0 again, but keeps the rows of earlier attempts.
+        let Some(row) = self.row(&RowKey::from_slice(&RESUMABLE))? else { return Ok(true) };
+        let [first_attempt] = decode_numbers(&row)?;
+        Ok(first_attempt == copying.attempt)
+    }
+
     /// Keeps the latest checkpoint. Returns false if that belongs to a later attempt.
     pub(super) fn store_checkpoint(
         &mut self,

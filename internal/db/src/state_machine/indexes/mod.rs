@@ -220,7 +220,7 @@ impl CommandBatch<'_> {
         }
 
         // A shard that waits for the first rows of a split or restore has nothing to backfill.
-        let is_empty = self.head.copying().is_some_and(|copying| copying.parts == Some(0));
+        let is_empty = self.awaits_first_rows()?;
         // The leader may not have learned the cluster version yet, but a field expression implies it.
         let is_version_5 = self.rules.is_version_5()
             || old.needs_version_5()

@@ -31,7 +31,7 @@ impl CommandBatch<'_> {
     ) -> Result<Outcome> {
         let outcome = match command {
             KeyHistoryCommand::SetCatalog(catalog) => {
-                self.set_history_catalog(catalog);
+                self.set_history_catalog(catalog)?;
                 Outcome::Done
             }
             KeyHistoryCommand::AdvanceClock(time) => {
@@ -63,10 +63,10 @@ impl CommandBatch<'_> {
         Ok(outcome)
     }
 
-    fn set_history_catalog(&mut self, catalog: &HistoryCatalog) {
+    fn set_history_catalog(&mut self, catalog: &HistoryCatalog) -> Result<()> {
         let old = self.head.key_history.clone().unwrap_or_default();
         if catalog.generation < old.generation || *catalog == *old || self.is_etcd() {
-            return;
+            return Ok(());
         }
 
         let is_dropped =
@@ -87,11 +87,12 @@ impl CommandBatch<'_> {
 
         // Only the change log's expiry index finds the keys that expire.
         if !catalog.policies.is_empty() {
-            let is_empty = self.head.copying().is_some_and(|copying| copying.parts == Some(0));
+            let is_empty = self.awaits_first_rows()?;
             let log = self.head.history.get_or_insert_with(ChangeLogBounds::new);
             log.is_whole |= is_empty;
             log.has_touches = true;
         }
+        Ok(())
     }
 
     /// Deletes the rows of all ids up to `generation`, except for the ascending `kept`. Higher ids

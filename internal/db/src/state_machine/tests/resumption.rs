@@ -2,7 +2,10 @@
 
 use super::super::leases::rows::lease_of;
 use super::super::resumption::{DROPPED_LEASES_MAX, read_checkpoint};
+use super::quotas::keep_history;
 use super::*;
+use crate::cluster::{IndexCatalog, IndexDefinition};
+use crate::command::IndexCommand;
 
 const RESUME: Reshard = Reshard::Resume { attempt: 2, copy: 1 };
 
@@ -45,6 +48,36 @@ fn resumed_target_keeps_its_rows_and_fences_the_earlier_attempt() {
     let rows = vec![CopiedRow { key: row, value: None, lives_ms: None }];
     assert!(shard.reshard(Reshard::Rows { attempt: 2, source: 0, number: 0, rows }));
     assert_eq!(shard.version(&key("a")), None);
+}
+
+#[test]
+fn only_an_empty_target_skips_the_backfill_of_a_new_index() {
+    let is_ready_at_once = |shard: &Shard| {
+        let definition = IndexDefinition::new("n", "", &["/n".to_owned()], None).expect("valid");
+        let catalog = IndexCatalog { generation: 1, indexes: [(1, Arc::new(definition))].into() };
+        shard.apply_with(EntryRules::Version8, &[IndexCommand::SetCatalog(catalog).into()]);
+        shard.head().indexes().expect("a catalog").indexes[0].is_ready()
+    };
+
+    let resumed = target();
+    assert!(resumed.reshard(RESUME));
+    assert!(!is_ready_at_once(&resumed), "the key `a` has no entry yet");
+
+    let emptied = target();
+    assert!(emptied.split(Split::Receive { attempt: 2 }));
+    assert!(emptied.split(Split::AlignClock { attempt: 2, elapsed_ms: 0 }));
+    assert!(emptied.reshard(Reshard::Resume { attempt: 2, copy: 2 }));
+    assert!(is_ready_at_once(&emptied));
+}
+
+#[test]
+fn resumed_target_backfills_the_expiries_for_a_new_history_policy() {
+    let shard = Shard::receiving();
+    assert!(shard.split(Split::AlignClock { attempt: 1, elapsed_ms: 0 }));
+    assert!(shard.reshard(Reshard::Resume { attempt: 1, copy: 1 }) && shard.reshard(RESUME));
+
+    shard.apply_with(EntryRules::Version8, &[keep_history()]);
+    assert!(!shard.head().history.expect("a change log").is_whole);
 }
 
 #[test]
