@@ -53,12 +53,14 @@ test("lease ids are signed hexadecimal numbers", () => {
   }
 });
 
-test("only bounds that equal a prefix have an undo command", () => {
+test("an undo command has only the bounds that narrow its prefix", () => {
   assert.deepEqual(scopeOf({ prefix: "a\xff", start: "a\xff", end: "b" }), {
-    option: "--etcd-prefix='a\\xff'",
+    options: ["--etcd-prefix='a\\xff'"],
   });
-  assert.deepEqual(scopeOf({ all: "true", start: "\0" }), { option: "--all" });
-  assert.ok("obstacle" in scopeOf({ prefix: "a", start: "a", end: "am" }));
+  assert.deepEqual(scopeOf({ all: "true", start: "\0" }), { options: ["--all"] });
+  assert.deepEqual(scopeOf({ prefix: "a", start: "a", end: "am" }), {
+    options: ["--etcd-prefix=a", "--etcd-end=am"],
+  });
 });
 
 test("an import reports what the mode rejects before it writes", async () => {
