@@ -385,17 +385,15 @@ impl Identity {
         Self { layout, cluster_version: self.cluster_version.max(needed), ..self }
     }
 
-    /// Gives `directory`, which holds restored data, a fresh identity.
+    /// Returns a fresh identity for a directory that holds restored data.
     pub(super) fn restored(
-        fs: &dyn FileSystem,
-        directory: &Path,
         settings: &NodeSettings,
         layout: Option<ShardGroups>,
         is_etcd_mode: bool,
-    ) -> Result<(), Error> {
+    ) -> Self {
         let place = ClusterRole::Standalone(Uuid::new_v4());
         let identity = Self { place, probation_hours: None, ..Self::fresh(settings) };
-        identity.with_layout(layout).with_etcd_mode(is_etcd_mode).write(fs, directory)
+        identity.with_layout(layout).with_etcd_mode(is_etcd_mode)
     }
 
     /// Writes a new identity to `directory`, which holds data recovered from the directory of
@@ -596,7 +594,7 @@ impl Identity {
         identity.map(Some).ok_or_else(|| damaged("its fields contradict each other"))
     }
 
-    fn write(&self, fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
+    pub(super) fn write(&self, fs: &dyn FileSystem, directory: &Path) -> Result<(), Error> {
         let failed = |source| Error::file("write", &directory.join(FILE), source);
         let text = serde_json::to_vec(&Record::of(self)).map_err(|error| failed(error.into()))?;
         write_sealed(fs, directory, FILE, text).map_err(failed)

@@ -3,7 +3,7 @@
 //! | step | state after a crash at this point |
 //! |---|---|
 //! | the marker directory [`SCRATCH`] is created | the next attempt clears the leftovers, and a node refuses to start |
-//! | shards, users and settings are written | the same |
+//! | shards, users, settings and clocks are written | the same |
 //! | the identity is written | a node can start, and [`classify`] reports that the directory is filled |
 //! | the marker is removed | the directory is a normal data directory |
 //!
@@ -20,6 +20,7 @@ use super::storage::open_environment;
 use super::{Error, identity, recovered_settings, unused};
 use crate::access::Document;
 use crate::config::Config;
+use crate::node::CLOCKS;
 use crate::storage::Environment;
 use crate::util::fs::{FileSystem, LOCK_FILE, RealFileSystem};
 
@@ -70,7 +71,7 @@ fn is_leftover(fs: &dyn FileSystem, data: &Path, name: &str) -> bool {
         }),
         "sled" => contains_only(&path, |entry| ["lock", "sled"].contains(&entry)),
         USERS => restore::users(fs, data).is_ok(),
-        _ => [USERS, recovered_settings::FILE, identity::FILE, LOCK_FILE, "lost+found"]
+        _ => [USERS, CLOCKS, recovered_settings::FILE, identity::FILE, LOCK_FILE, "lost+found"]
             .contains(&base_name(name)),
     }
 }
@@ -110,7 +111,7 @@ pub(super) fn fill(
     // Remove the leftovers of an interrupted attempt.
     unused::clear(data)?;
     clear(&scratch).map_err(failed)?;
-    for name in [USERS, recovered_settings::FILE] {
+    for name in [USERS, CLOCKS, recovered_settings::FILE] {
         match std::fs::remove_file(data.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(Error::file("remove", &data.join(name), error));
@@ -169,6 +170,7 @@ mod tests {
             "sled/lock",
             "access.json.tmp",
             "recovered-settings.json",
+            "clocks.json",
             "identity.json.copy",
             "lost+found/",
         ];

@@ -108,13 +108,15 @@ pub fn restore_node(
         .map_err(|error| Error::file("copy the backup's tables into", directory, error))?;
 
     let layout = Some(groups).filter(|it| it.generation() > 0 || it.layout.key_groups.is_some());
-    Identity::restored(&*fs, directory, settings, layout, manifest.is_etcd_mode())?;
+    let identity = Identity::restored(settings, layout, manifest.is_etcd_mode());
     if age == Downtime::Counted {
-        let identity = Identity::read(&*fs, directory)?.expect("the identity was just written");
         let cluster = identity.single_node_cluster().cluster;
         count_age_as_downtime(&*fs, directory, cluster, &stamps, SystemClock.now())
             .map_err(|error| Error::file("write", &directory.join(CLOCKS), error))?;
     }
+
+    // The identity comes last, because it lets a node start.
+    identity.write(&*fs, directory)?;
     populate::finish(directory)?;
     Ok(manifest)
 }

@@ -443,7 +443,8 @@ fn probation_ends_after_a_day_of_running_time_across_restarts() {
 fn restored_and_recovered_directories_have_no_probation() {
     let (restored, recovered) = (World::new(), World::new());
     let settings = NodeSettings::from_config(&restored.config);
-    Identity::restored(&RealFileSystem, restored.directory.path(), &settings, None, false)
+    Identity::restored(&settings, None, false)
+        .write(&RealFileSystem, restored.directory.path())
         .expect("writable");
     let source = World::new().open().expect("opens");
     source.recovered(&RealFileSystem, recovered.directory.path(), None).expect("writable");
