@@ -80,8 +80,8 @@ async fn session_keeps_the_order_and_survives_a_failed_operation() -> Result<()>
     let (client, key) = setup();
     let session = client.session().window(4).await?;
     assert_eq!(session.send(client.get(&key)).await?.await?, None);
-    let mut puts = Vec::new();
-    for number in 0..50 {
+    let mut puts = vec![session.send(client.put(&key, &0)).await?];
+    for number in 1..50 {
         puts.push(session.send(client.put(&key, &number).keep_ttl()).await?);
     }
     let conflict = session.send(client.put(&key, &0).if_absent()).await?;
