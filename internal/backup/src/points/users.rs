@@ -86,10 +86,15 @@ pub async fn latest_users(
         }
     }
 
-    let began = UNIX_EPOCH + Duration::from_millis(newest.made_ms);
+    // Buckets list whole seconds, so a later backup may seem to precede the start of the newest.
+    let began = listings
+        .iter()
+        .filter(|it| it.contents.as_ref().is_ok_and(|backup| backup.made_ms == newest.made_ms))
+        .map(|it| it.written)
+        .fold(UNIX_EPOCH + Duration::from_millis(newest.made_ms), Ord::min);
     let of_backups = LatestUsers {
         document: newest.users.clone().unwrap_or_default(),
-        is_complete: !listings.iter().any(|it| it.contents.is_err() && it.written > began),
+        is_complete: !listings.iter().any(|it| it.contents.is_err() && it.written >= began),
     };
 
     let index = PointIndex::of_cluster(target, restored.cluster).await?;

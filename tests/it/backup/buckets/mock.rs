@@ -40,7 +40,7 @@ pub(super) enum ReadFault {
 
 pub(super) struct Object {
     pub(super) content: Bytes,
-    modified: Timestamp,
+    pub(super) modified: Timestamp,
     pub(super) is_archived: bool,
     pub(super) is_locked: bool,
 }

@@ -179,6 +179,11 @@ async fn unreadable_file_is_not_corrupt_and_older_data_needs_a_choice() {
     for_each(&CLOUDS, |site| {
         site.create_backups();
 
+        // Both backups seem to be from the same second.
+        for object in site.bucket.store().objects.values_mut() {
+            object.modified = jiff::Timestamp::UNIX_EPOCH;
+        }
+
         site.bucket.fail_reads("new.json", ReadFault::Forbidden);
         let error = site.restore("--newest").expect_err("the newest backup is unreadable");
         assert!(

@@ -61,13 +61,14 @@ impl RestoreSource {
 
         // An unreadable backup does not matter if it ended before the newest readable one began, or
         // if the point is based on it. Both times are compared, because either clock may be wrong.
+        // Equal times prove nothing, because buckets list whole seconds.
         let began = UNIX_EPOCH + Duration::from_millis(manifest.made_ms);
         let base = match point {
             Some(point) => index.recorded_base(target, point).await?,
             None => None,
         };
         reject_unreadable(listings.iter().filter(|other| {
-            other.written > began.min(listing.written) && Some(&other.name) != base.as_ref()
+            other.written >= began.min(listing.written) && Some(&other.name) != base.as_ref()
         }))?;
 
         match point {
