@@ -215,6 +215,11 @@ async fn archived_tables_are_uploaded_again() {
         site.move_to_archive("");
         assert_not_corruption(&site.run("backup verify TARGET"), "archive storage class");
 
+        // An unreadable manifest of the same second as the next backup might be the newer one.
+        for object in site.bucket.store().objects.values_mut() {
+            object.modified -= Duration::from_secs(2);
+        }
+
         let created = site.json("backup create TARGET --name next");
         assert_eq!(created["newBytes"], created["bytes"]);
         site.run("backup verify TARGET --name next").done();
