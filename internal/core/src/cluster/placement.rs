@@ -38,6 +38,8 @@
 //! could not be met otherwise:
 //!
 //! * when a new zone allows a better spread, or a zone disappears;
+//! * when a heavy node leaves whose excess share went to the other nodes of its zone, because
+//!   their bounds then fall;
 //! * when all candidate nodes for a replica are at their bound. Replicas then shift along the
 //!   shortest chain of nodes.
 //!

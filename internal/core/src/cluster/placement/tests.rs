@@ -157,7 +157,8 @@ fn all_could_stay(before: &Placement, after: &Placement) -> bool {
     };
     for (node, load) in spread.loads.iter().enumerate() {
         let held = shards.iter().filter(|it| it.contains(&node)).count();
-        link(Point::Node(node), Point::Room, load.bound.saturating_sub(held));
+        let Some(spare) = load.bound.checked_sub(held) else { return false };
+        link(Point::Node(node), Point::Room, spare);
     }
     for (shard, held) in shards.iter().enumerate() {
         link(Point::Gaps, Point::Shard(shard), spread.replicas.saturating_sub(held.len()));
@@ -442,6 +443,23 @@ fn a_third_zone_gets_one_replica_of_each_shard() {
     assert_eq!(counts(&next)[4], 60);
     assert_eq!(moved(&placement, &next).len(), 60, "one for each shard, and nothing else");
     assert_constraints(&next);
+}
+
+#[test]
+fn bounds_fall_in_the_zone_of_a_heavy_node_that_leaves() {
+    let mut topology = cluster(7, |number, it| it.zone = zone([1, 1, 2, 2, 2, 3, 3][number]));
+    let (heavy, neighbor) = (NodeName::from("m0000"), NodeName::from("m0001"));
+    topology.replication_factor = 4;
+    topology.members.get_mut(&heavy).expect("a member").weight = Weight::MAX;
+    let before = Placement::first(60, topology.clone());
+    let held = loads(&before)[&neighbor];
+    assert!(held > 50, "{held}, although the heavy node cannot hold its whole share");
+
+    topology.members.remove(&heavy);
+    let after = before.next(topology);
+    assert_constraints(&after);
+    assert_eq!(given_up(&before, &after), held - 50, "the new bound is 1.25 times 40");
+    assert!(!all_could_stay(&before, &after));
 }
 
 #[test]
