@@ -1,7 +1,8 @@
 //! Credentials that were revoked or disabled stay so after a restore.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use super::{Archived, cli, files, json_lines, warned};
 use crate::support::cli::{Ended, program, run};
@@ -66,6 +67,11 @@ fn revoked_admin_certificate_reads_no_restored_key() {
     let manifests = files(&root.join("target"), "json");
     let later = manifests.iter().find(|path| !path.ends_with("before.json")).expect("a manifest");
     fs::write(later, "corrupt").expect("written");
+
+    // Buckets list whole seconds, so the two manifests may seem to have the same age.
+    for path in &manifests {
+        File::open(path).and_then(|file| file.set_modified(UNIX_EPOCH)).expect("dated");
+    }
     let refused =
         SecuredNode::start(root, "unknown").run(ADMIN, "backup restore target --name before");
     assert!(refused.code == 2 && refused.err.contains("revocations"), "{}", refused.err);
