@@ -109,7 +109,8 @@ pub enum Capability {
     CertificateRules,
     /// The change logs of a resharding's sources stay readable after the switch.
     RetiredLogs,
-    /// An interrupted resharding resumes its copy from a checkpoint.
+    /// An interrupted resharding resumes its copy from a checkpoint. Versions 6 and 7 can apply the
+    /// steps too, but their resumed targets omit the copied rows from a new index.
     ResumableCopies,
     /// History policies, the versions that they keep, and the authors and comments of writes.
     KeyHistory,
@@ -189,7 +190,6 @@ impl Capability {
             Self::VerifiedCopies
             | Self::CertificateRules
             | Self::RetiredLogs
-            | Self::ResumableCopies
             | Self::KeyHistory
             | Self::KeyPatterns
             | Self::TimeFields
@@ -202,7 +202,7 @@ impl Capability {
             | Self::Pipelining
             | Self::ExistenceConditions
             | Self::LeaderZones => 7,
-            Self::StrictKeepTtl | Self::ShrinkingWrites => 8,
+            Self::StrictKeepTtl | Self::ShrinkingWrites | Self::ResumableCopies => 8,
         }
     }
 

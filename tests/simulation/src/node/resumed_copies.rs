@@ -54,10 +54,21 @@ fn group_ids(groups: ShardGroups) -> impl Iterator<Item = GroupId> {
 }
 
 fn run<T>(sources: u32, keys: u64, script: impl AsyncFnOnce(&Scenario) -> T) -> T {
+    run_at_version(Capability::ResumableCopies.since(), sources, keys, script)
+}
+
+fn run_at_version<T>(
+    version: u32,
+    sources: u32,
+    keys: u64,
+    script: impl AsyncFnOnce(&Scenario) -> T,
+) -> T {
     simulate(1, async || {
         let whole = sources == 1;
         let groups = if whole { 3 } else { sources };
-        let cluster = Cluster::new(Shape { groups, whole, large_memtables: true, ..shape() }, 1);
+        let version_max = Some(version);
+        let shape = Shape { groups, whole, version_max, large_memtables: true, ..shape() };
+        let cluster = Cluster::new(shape, 1);
         let rate = NonZeroU64::new(VALUE_BYTES as u64).expect("not 0");
         cluster.each_start(move |_, node| node.set_resharding_rate(rate));
         cluster.enable_crash_hints(&[]);
@@ -65,7 +76,7 @@ fn run<T>(sources: u32, keys: u64, script: impl AsyncFnOnce(&Scenario) -> T) -> 
 
         let is_upgraded = || {
             let nodes = cluster.all_running();
-            nodes.iter().all(|(_, it)| it.node.has_capability(Capability::ResumableCopies))
+            nodes.iter().all(|(_, it)| it.node.active_version() == Some(version))
         };
         wait("the version is decided", is_upgraded).await;
 
@@ -251,6 +262,12 @@ async fn change_rows_while_down(it: &Scenario) -> Result<ReshardingProgress, BTr
 fn resumed_copy_has_every_write_from_its_downtime() {
     let progress = run(1, 4, change_rows_while_down).expect("equal rows");
     assert_eq!((progress.restarts, progress.resumptions), (0, 1));
+}
+
+#[test]
+fn copy_starts_again_at_cluster_version_7() {
+    let progress = run_at_version(7, 1, 4, change_rows_while_down).expect("equal rows");
+    assert_eq!((progress.restarts, progress.resumptions), (1, 0));
 }
 
 #[test]
