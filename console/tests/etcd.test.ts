@@ -55,8 +55,8 @@ async function save(page: Page) {
 }
 
 const saved = (page: Page) => page.getByRole("link", { name: "Duplicate" }).waitFor();
-const runHint = async (page: Page) =>
-  cluster.shell(await page.locator(".cli-hint code").last().innerText());
+const runHint = async (page: Page, flags = "") =>
+  cluster.shell(`${await page.locator(".cli-hint code").last().innerText()} ${flags}`);
 
 test("the overview shows the mode, the address and the current revision", () =>
   cluster.visit("", async (page) => {
@@ -222,7 +222,7 @@ test("usage and quotas show and accept UTF-8 prefixes", () =>
     await button(page, "New quota").click();
     await page.getByLabel("Key pattern").fill("/städte/*/");
     await page.getByLabel("Maximum keys").fill("1");
-    await runHint(page);
+    await runHint(page, "--yes");
     await button(page, "Set quota").click();
     await page.getByText("Limits changed").waitFor();
     await page.getByText("1 tenant is full: /städte/köln/").waitFor();
