@@ -4,11 +4,10 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { copyFile, mkdir, readdir, readFile, writeFile } from "node:fs/promises";
 import { basename, join } from "node:path";
-import { fileURLToPath } from "node:url";
 
 import { build } from "esbuild";
 
-const ROOT = fileURLToPath(new URL(".", import.meta.url));
+const ROOT = import.meta.dirname;
 const OUT = process.argv[2] ?? join(ROOT, "dist");
 
 /** The client's sources find libraries here too, so that no library gets in twice. */
@@ -83,7 +82,7 @@ const OPTIONS = {
   write: false,
   bundle: true,
   format: "esm",
-  target: "es2022",
+  target: "es2025",
   minify: true,
   lineLimit: 2_000, // Each line break adds about three compressed bytes to the first load.
   legalComments: "none",

@@ -225,7 +225,7 @@ function common(left: readonly string[], right: readonly string[]): ReadonlySet<
           : Math.max(length(i + 1, j), length(i, j + 1));
     }
   }
-  for (let i = 0, j = 0; i < left.length && j < right.length; ) {
+  for (let i = 0, j = 0; i < left.length && j < right.length;) {
     if (left[i] === right[j]) {
       kept.add(i++);
       j++;

@@ -106,7 +106,7 @@ test(`pages list every key once, in both directions (seed ${SEED})`, async () =>
       reverse: pick([true, false]),
     };
     const seen: string[] = [];
-    for (let more = true; more; ) {
+    for (let more = true; more;) {
       const page = await read(keys, { ...query, cursor: seen.at(-1) ?? "" });
       more = page.more;
       assert.ok(more ? page.items.length === PAGE_ROWS : page.items.length <= PAGE_ROWS);

@@ -197,7 +197,7 @@ test("sorted pages are full, and list every match once in the server's order", a
       const store = sortedStore(keys, responseMax);
       const seen: string[] = [];
       let query: Query = { ...all, contains, sort: ["/n"], cursor: "", reverse: false };
-      for (let more = true; more; ) {
+      for (let more = true; more;) {
         let listing = UNREAD;
         while (listing.resume) {
           listing = await advanceSorted(store, query, listing, signal);

@@ -2,7 +2,6 @@
 import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
-import { fileURLToPath } from "node:url";
 
 const FILES = {
   "/": "browser.html",
@@ -28,7 +27,7 @@ export async function serve(port, more = {}) {
   return server;
 }
 
-if (process.argv[1] === fileURLToPath(import.meta.url)) {
+if (import.meta.main) {
   const port = Number(process.argv[2] ?? 4173);
   await serve(port);
   console.log(`http://127.0.0.1:${port}/`);

@@ -14,7 +14,7 @@ const U64_MAX = 0xffff_ffff_ffff_ffffn;
  * equal.
  */
 export function text(value: unknown, what: string, reason: string): string {
-  if (typeof value !== "string" || /\p{Surrogate}/u.test(value)) {
+  if (typeof value !== "string" || !value.isWellFormed()) {
     throw invalid(reason, `${what} must be a string without lone surrogates`);
   }
   return value;

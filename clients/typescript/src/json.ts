@@ -19,18 +19,17 @@ const UNDEFINED: Fault = { path: "", what: "undefined" };
 
 /**
  * Encodes a value like `JSON.stringify`, but rejects anything that would be lost. Error messages refer to the value as
- * `name`. A bigint is rejected too, unless `ofBigint` converts it.
+ * `name`. A bigint is rejected too, unless `allowsBigints` is set, which writes it as a number.
  */
-export function jsonText(value: unknown, name = "value", ofBigint?: (integer: bigint) => string): string {
-  const replacer = ofBigint && ((_: string, part: unknown) => (typeof part === "bigint" ? ofBigint(part) : part));
+export function jsonText(value: unknown, name = "value", { allowsBigints = false } = {}): string {
   let text: string | undefined;
   let refused: unknown;
   try {
-    text = JSON.stringify(value, replacer) as string | undefined;
+    text = JSON.stringify(value, allowsBigints ? bigintAsNumber : undefined) as string | undefined;
   } catch (thrown) {
     refused = thrown;
   }
-  const fault = faultOf(value, "", { ancestors: [], allowsBigints: ofBigint !== undefined });
+  const fault = faultOf(value, "", { ancestors: [], allowsBigints });
   if (fault !== undefined) {
     const remedy = fault.convertible ? "; convert it to plain data, or give it a toJSON method" : "";
     const message = `${name}${fault.path} is ${fault.what}, which JSON cannot express${remedy}`;
@@ -40,6 +39,10 @@ export function jsonText(value: unknown, name = "value", ofBigint?: (integer: bi
     throw refused; // Thrown by a caller's toJSON method.
   }
   return text;
+}
+
+function bigintAsNumber(_key: string, value: unknown): unknown {
+  return typeof value === "bigint" ? JSON.rawJSON(String(value)) : value;
 }
 
 /** The state of a search for a fault. */

@@ -1,11 +1,5 @@
-// Reads and writes the numbers that a double cannot hold. Node 20 has neither the source text in `JSON.parse` nor
-// `JSON.rawJSON`, so such a number passes through those functions as a marked string.
+// Reads the JSON numbers that a double cannot hold, from their source text.
 
-import { jsonText } from "./json.js";
-
-/** No document has this text, because it is random. */
-const MARK = `${Math.random()}${Math.random()}#`;
-const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 /** A double holds any 15 digits, unless an exponent takes them out of its range. */
 const MAY_ROUND = /[\d.]{16}|\d[eE]/;
 /** Programs in other languages print a double with up to this many digits. */
@@ -41,17 +35,9 @@ export function parseNumbers(text: string, convert: (number: LongNumber) => unkn
     return JSON.parse(text);
   }
 
-  const marked = text.replace(TOKEN, (token) => (token.startsWith('"') || !isLong(token) ? token : `"${MARK}${token}"`));
-  return JSON.parse(marked, (_, value: unknown) =>
-    typeof value === "string" && value.startsWith(MARK) ? convert(new LongNumber(value.slice(MARK.length))) : value,
+  return JSON.parse(text, (_, value: unknown, { source }) =>
+    typeof value === "number" && isLong(source!) ? convert(new LongNumber(source!)) : value,
   );
-}
-
-/** Like `jsonText`, but writes a bigint as a number. */
-export function jsonTextWithBigints(value: unknown, name: string): string {
-  const text = jsonText(value, name, (integer) => `${MARK}${integer}`);
-  const [first = "", ...rest] = text.split(`"${MARK}`);
-  return first + rest.map((part) => part.replace('"', "")).join("");
 }
 
 function isLong(token: string): boolean {

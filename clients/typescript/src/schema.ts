@@ -3,7 +3,8 @@
 import { changedNumber, difference, droppedMember, withDefaults } from "./differences.js";
 import { Entry } from "./entry.js";
 import { KvError } from "./errors.js";
-import { jsonTextWithBigints, type LongNumber, parseNumbers } from "./numbers.js";
+import { jsonText } from "./json.js";
+import { type LongNumber, parseNumbers } from "./numbers.js";
 
 /** The part of Standard Schema version 1 that the client uses. Writes take `Input`, and reads return `Output`. */
 export interface StandardSchema<Input = unknown, Output = Input> {
@@ -77,13 +78,13 @@ export class Codec<T> {
 
   *#write(key: string, value: unknown): Steps<string> {
     const name = `key ${JSON.stringify(key)}: value`;
-    const given = jsonTextWithBigints(value, name);
+    const given = jsonText(value, name, { allowsBigints: true });
     const { value: output } = yield* this.#parse("write", key, given);
     if (!this.#isStrict) {
       return given;
     }
 
-    const text = jsonTextWithBigints(withDefaults(parseNumbers(given, exactValue), output), name);
+    const text = jsonText(withDefaults(parseNumbers(given, exactValue), output), name, { allowsBigints: true });
     const { value: stored } = yield* this.#parse("write", key, text);
     // A schema may reject the value itself but accept its JSON form, as a string schema does with a Date.
     const direct = yield* this.#validate(withDefaults(value, output));

@@ -81,7 +81,7 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
   switch (op) {
     case "put":
       return {
-        version: raw_base64 === undefined ? await client.putText(key, value, write) : await client.putRaw(key, bytesOf(raw_base64 as string), write),
+        version: raw_base64 === undefined ? await client.putText(key, value, write) : await client.putRaw(key, Uint8Array.fromBase64(raw_base64 as string), write),
       };
     case "get": {
       const entry = await client.get(key, rest);
@@ -104,13 +104,13 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
     }
     case "range": {
       const options = { ...range, pageSize: page_size as number };
-      const items = await all("delimiter" in given ? client.listFolder(options) : client.range(options));
+      const items = await Array.fromAsync("delimiter" in given ? client.listFolder(options) : client.range(options));
       return { ...listed(items.filter((item) => typeof item !== "string")), prefixes: items.filter((item) => typeof item === "string") };
     }
     case "count":
       return { count: await client.count(range) };
     case "query":
-      return listed(await all(client.query(query)));
+      return listed(await Array.fromAsync(client.query(query)));
     case "query_count":
       return { count: await client.queryCount(query) };
     case "aggregate":
@@ -132,11 +132,11 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
     case "get_lease":
       return snakeCase((await client.getLease(id, { keys: given["keys"] as boolean })) ?? { missing: true });
     case "list_leases": {
-      const leases = await all(client.listLeases({ pageSize: page_size as number }));
+      const leases = await Array.fromAsync(client.listLeases({ pageSize: page_size as number }));
       return snakeCase(leases.find((lease) => lease.id === id) ?? { missing: true });
     }
     case "scan":
-      return listed(await all(client.scan(range)));
+      return listed(await Array.fromAsync(client.scan(range)));
     case "txn": {
       const lists = { do: listOf(given["do"]).map(operation), otherwise: listOf(given["otherwise"]).map(operation) };
       const when = listOf(given["when"]).map(condition);
@@ -183,7 +183,7 @@ async function performHistory(past: KeyHistory, op: string, given: Fields): Prom
     case "list_policies":
       return (await past.historyPolicies()).filter((policy) => policy.prefix === prefix).map(policyResult)[0] ?? { missing: true };
     case "list_versions": {
-      const versions = await all("key" in given ? past.history(key, options) : past.historyPrefix(prefix, options));
+      const versions = await Array.fromAsync("key" in given ? past.history(key, options) : past.historyPrefix(prefix, options));
       return { items: versions.map(versionResult), count: versions.length };
     }
     case "get_version": {
@@ -195,7 +195,7 @@ async function performHistory(past: KeyHistory, op: string, given: Fields): Prom
       return entry === undefined ? { missing: true } : fields(entry);
     }
     case "range_at":
-      return listed(await all(past.rangeAt(prefix, time, options)));
+      return listed(await Array.fromAsync(past.rangeAt(prefix, time, options)));
     case "rollback":
       return { version: await past.rollback(key, to_version, { ...options, ifVersion: BigInt(if_version) }) };
     case "rollback_prefix": {
@@ -303,7 +303,7 @@ function operation({ op, key, merge, json_patch, ...rest }: Fields): Operation {
 }
 
 function contentOf({ value, raw_base64 }: Fields): { text: string } | { raw: Uint8Array } {
-  return raw_base64 === undefined ? { text: value as string } : { raw: bytesOf(raw_base64 as string) };
+  return raw_base64 === undefined ? { text: value as string } : { raw: Uint8Array.fromBase64(raw_base64 as string) };
 }
 
 function operationResult(of: Operation, { entry, ...result }: OperationResult): Json {
@@ -389,7 +389,7 @@ async function readTyped(client: BaseClient, people: TypedClient<Json>, key: str
     case "get":
       return (await people.get(key))?.value;
     case "query":
-      return (await all(people.query({ prefix: key })))[0]?.value;
+      return (await Array.fromAsync(people.query({ prefix: key })))[0]?.value;
     case "transaction":
       return (await client.transact((t) => people.in(t).get(key)))?.value;
     case "watch":
@@ -400,24 +400,12 @@ async function readTyped(client: BaseClient, people: TypedClient<Json>, key: str
   throw new Error(`there is no typed read through ${through}`);
 }
 
-async function all<T>(entries: AsyncIterable<T>): Promise<T[]> {
-  const list: T[] = [];
-  for await (const entry of entries) {
-    list.push(entry);
-  }
-  return list;
-}
-
 function fields({ key, text, raw, version, ttl, lease }: Entry): Fields {
-  return { key, value: text, raw_base64: raw && btoa(String.fromCharCode(...raw)), version, ttl, lease };
+  return { key, value: text, raw_base64: raw?.toBase64(), version, ttl, lease };
 }
 
 function listed(entries: Entry[]): Fields {
   return { items: entries.map(fields), count: entries.length };
-}
-
-function bytesOf(base64: string): Uint8Array {
-  return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 }
 
 /** Substitutes $P, $REPEAT and $ENTRIES in `value`. */

@@ -206,8 +206,7 @@ for (const failure of [refusal(Code.Unavailable, "NOT_SERVING"), refusal(Code.De
     using client = routed(first);
     await untilAt(second, client, keyOf(1));
     const { tell } = cluster;
-    let release = (): void => undefined;
-    const held = new Promise<void>((resolve) => (release = resolve));
+    const { promise: held, resolve: release } = Promise.withResolvers<void>();
     cluster.tell = () => held.then(tell);
     const before = [first.calls, second.calls] as const;
     const asked = first.rings;

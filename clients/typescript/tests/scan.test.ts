@@ -86,8 +86,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
   }
 
   test(`${transport}: a scan whose connection is cut goes on at the next endpoint`, async () => {
-    let arrived!: () => void;
-    const gate = new Promise<void>((resolve) => (arrived = resolve));
+    const { promise: gate, resolve: arrived } = Promise.withResolvers<void>();
     await using first = await fake(
       {
         async *scan() {

@@ -98,10 +98,7 @@ test("a pending validation prevents the commit", async () => {
 });
 
 test("a typed cache passes decoded entries to onChange", { timeout: 30_000 }, async () => {
-  let report: (ages: unknown) => void;
-  const reported = new Promise((resolve) => {
-    report = resolve;
-  });
+  const { promise: reported, resolve: report } = Promise.withResolvers<unknown>();
 
   await kv.put("cached", { age: "1" });
   using _cache = await VIEWS["async zod"].cache("cached", { onChange: (_key, old, now) => report([old?.value.age, now?.value.age]) });

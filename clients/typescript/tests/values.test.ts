@@ -359,12 +359,11 @@ for (const transport of ["grpc", "grpc-web"] as const) {
   });
 
   test(`${transport}: leaving the loop of a scan closes its stream`, { timeout: 10_000 }, async (t) => {
-    let closed!: () => void;
-    const end = new Promise<void>((resolve) => (closed = resolve));
+    const { promise: end, resolve: closed } = Promise.withResolvers<void>();
     await using server = await fake(
       {
         async *scan(_request, { signal }) {
-          signal.addEventListener("abort", closed);
+          signal.addEventListener("abort", () => closed());
           for (let n = 0; ; n++) {
             yield item(`k${n}`);
             await new Promise(setImmediate);

@@ -129,8 +129,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
   }
 
   test(`${transport}: a cut watch moves to the next endpoint`, async () => {
-    let arrived!: () => void;
-    const gate = new Promise<void>((resolve) => (arrived = resolve));
+    const { promise: gate, resolve: arrived } = Promise.withResolvers<void>();
     await using first = await fake(
       {
         async *watch() {
@@ -153,12 +152,11 @@ for (const transport of ["grpc", "grpc-web"] as const) {
   });
 
   test(`${transport}: leaving the loop closes a watch`, { timeout: 10_000 }, async () => {
-    let left!: () => void;
-    const gone = new Promise<void>((resolve) => (left = resolve));
+    const { promise: gone, resolve: left } = Promise.withResolvers<void>();
     await using server = await fake(
       {
         async *watch(_request, { signal }) {
-          signal.addEventListener("abort", left);
+          signal.addEventListener("abort", () => left());
           yield message("a=1", "t1");
           await gone;
         },

@@ -37,7 +37,7 @@ export function prunedPoints(
   let leftMs = 1000 * retentionSeconds;
   let pruned = 0;
 
-  for (const { firstMs, lastMs, points } of [...windows].reverse()) {
+  for (const { firstMs, lastMs, points } of windows.toReversed()) {
     const lengthMs = Math.max(Number(lastMs - firstMs), 1);
     pruned += Number(points) * (1 - Math.min(leftMs / lengthMs, 1));
     leftMs = Math.max(leftMs - lengthMs, 0);

@@ -29,7 +29,7 @@ type ResultsProps = ControlProps & {
 export function Results(props: ResultsProps) {
   const { params, change, reader, sortable } = props;
   const { listing, reading, failure } = reader;
-  const items = params.before ? [...listing.items].reverse() : listing.items;
+  const items = params.before ? listing.items.toReversed() : listing.items;
   const hasPrevious = params.before ? listing.more : params.after !== "";
   const hasNext = params.before !== "" || listing.more;
   const turn = (to: Partial<Params> | false) => ({

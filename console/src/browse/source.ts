@@ -114,7 +114,7 @@ export function createSource(version: number): Source {
   let limitMax = Number.POSITIVE_INFINITY;
   const range: Source["range"] = async (request, signal) => {
     const explain = indexes && request.explain === true;
-    for (let limit = Math.min(request.limit, limitMax); ; ) {
+    for (let limit = Math.min(request.limit, limitMax); ;) {
       try {
         const page = await readPage({ ...request, limit, explain }, signal);
         limitMax = limit < request.limit ? limit : limitMax;
@@ -135,7 +135,7 @@ export function createSource(version: number): Source {
 }
 
 async function* values(keys: string[], signal: AbortSignal): AsyncGenerator<Item[]> {
-  for (let at = 0, size = PAGE_ROWS + 1; at < keys.length; ) {
+  for (let at = 0, size = PAGE_ROWS + 1; at < keys.length;) {
     try {
       const request = { keys: keys.slice(at, at + size) };
       yield (await kvService.batchGet(request, { signal, timeoutMs: TIMEOUT_MS })).items;

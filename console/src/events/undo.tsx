@@ -43,7 +43,7 @@ async function findSource(beforeMs: bigint, signal: AbortSignal): Promise<Search
   }));
 
   // The pages are ordered by time, newest first, so the first page with a match has the best one.
-  for (let pageToken = ""; ; ) {
+  for (let pageToken = ""; ;) {
     const list = await admin.listBackups({ limit: PAGE_BACKUPS, pageToken }, options);
     const backups = list.backups
       .filter(({ error, otherCluster }) => !error && !otherCluster)

@@ -109,7 +109,7 @@ export function outliersOf(history: History): Outlier[] {
 export function slowResponders(samples: ReadonlyMap<string, readonly number[]>): Outlier[] {
   const nodes = [...samples].map(([node, times]) => ({
     node,
-    value: [...times].sort((left, right) => right - left)[POINTS_MIN - 1] ?? NaN,
+    value: times.toSorted((left, right) => right - left)[POINTS_MIN - 1] ?? NaN,
   }));
   return nodes.flatMap(({ node, value }): Outlier[] => {
     const peers = median(nodes.filter((other) => other.node !== node).map((other) => other.value));

@@ -59,7 +59,7 @@ export function summaryOf(replicas: readonly Replica[]): string {
 }
 
 export function sorted(nodes: readonly Node[]): Node[] {
-  return [...nodes].sort((left, right) => byName(left.id, right.id));
+  return nodes.toSorted((left, right) => byName(left.id, right.id));
 }
 
 /** Groups nodes by zone. The nodes without a zone come last, under an empty name. */

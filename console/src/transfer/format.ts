@@ -10,7 +10,6 @@ import { compacted, members, syntaxError, tokens } from "../json.js";
 const FIELDS = ["key", "value", "text", "raw", "rawText", "ttl", "version", "lease"];
 const TTL_MAX = 2 ** 32 - 1;
 const EXCERPT_CHARACTERS = 80;
-const LONE_SURROGATE = /\p{Surrogate}/u;
 const RECORDS_HINT = "To import plain records, use kvstore batch --key FIELD.";
 
 export interface ParsedEntry {
@@ -39,7 +38,7 @@ function isWidelyReadable(json: string): boolean {
     if (
       kind === "number"
         ? !Number.isFinite(Number(text))
-        : text.includes("\\u") && LONE_SURROGATE.test(JSON.parse(text))
+        : text.includes("\\u") && !JSON.parse(text).isWellFormed()
     ) {
       return false;
     }
@@ -68,7 +67,7 @@ function stringField(fields: Fields, name: string): string | undefined {
   if (value !== null && typeof value !== "string") {
     throw new InvalidEntry(`"${name}" must be a string.`);
   }
-  if (value && LONE_SURROGATE.test(value)) {
+  if (value && !value.isWellFormed()) {
     throw new InvalidEntry(`"${name}" has an unpaired surrogate.`);
   }
   return value ?? undefined;
