@@ -8,11 +8,11 @@ inputs:
       - proto/kvstore/v1
       - proto/kvstore/admin/v1
 plugins:
-  - local: [go, run, google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.10]
+  - local: [go, run, google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12]
     out: clients/go/gen
     opt: paths=source_relative
     strategy: all
-  - local: [go, run, google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.5.1]
+  - local: [go, run, google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2]
     out: clients/go/gen
     opt: paths=source_relative
     strategy: all

@@ -110,8 +110,8 @@ func (r *caseRun) step(number int, step map[string]any) {
 	where := fmt.Sprintf("step %d, %s", number, arguments["op"])
 	got, err := r.do(arguments)
 	if want, given := arguments["error"].(map[string]any); given {
-		var failure *kvstore.Error
-		if !errors.As(err, &failure) {
+		failure, ok := errors.AsType[*kvstore.Error](err)
+		if !ok {
 			r.t.Fatalf("%s: got %s, %v; want the error %v", where, shown(got), err, want)
 		}
 		names, _ := want["has_metadata"].([]any)

@@ -90,8 +90,7 @@ func TestNewFieldsNeverReachAnOldCluster(t *testing.T) {
 	var group sync.WaitGroup
 	failures := make([]error, len(calls))
 	for i, call := range calls {
-		group.Add(1)
-		go func() { defer group.Done(); failures[i] = call() }()
+		group.Go(func() { failures[i] = call() })
 	}
 	group.Wait()
 	for _, err := range failures {

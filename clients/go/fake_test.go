@@ -231,8 +231,8 @@ var sentinels = []error{ErrInvalidArgument, ErrVersionMismatch, ErrOverloaded, E
 // mustBe checks that err is an *Error that matches want and no other sentinel. If want is nil, no sentinel may match.
 func mustBe(t *testing.T, err, want error) *Error {
 	t.Helper()
-	var failure *Error
-	if !errors.As(err, &failure) {
+	failure, ok := errors.AsType[*Error](err)
+	if !ok {
 		t.Fatalf("got %v (%T), want an *Error", err, err)
 	}
 	var matched []string

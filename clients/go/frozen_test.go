@@ -120,15 +120,13 @@ func TestStreamingCallsLeaveAFrozenNode(t *testing.T) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	run := func(name string, prepare, call func(frozenCase)) {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			t.Run(name, func(t *testing.T) {
 				c := newFrozenCase(t)
 				prepare(c)
 				call(c)
 			})
-		}()
+		})
 	}
 
 	calls := map[string]func(frozenCase){

@@ -100,8 +100,7 @@ func TestCommentsNeverReachAnOldCluster(t *testing.T) {
 	var group sync.WaitGroup
 	failures := make([]error, len(calls))
 	for i, call := range calls {
-		group.Add(1)
-		go func() { defer group.Done(); failures[i] = call() }()
+		group.Go(func() { failures[i] = call() })
 	}
 	group.Wait()
 
@@ -198,8 +197,8 @@ func TestPrefixPurgeAddsUpItsPages(t *testing.T) {
 
 func TestApplyRollbackPassesOnTheTTLOfEachStep(t *testing.T) {
 	page := &pb.PlanRollbackResponse{Approximate: true}
-	for _, ttl := range []*uint32{nil, proto.Uint32(0), proto.Uint32(60)} {
-		page.Steps = append(page.Steps, &pb.RollbackStep{Key: "a", ToVersion: proto.Uint64(1), IfVersion: proto.Uint64(2), Ttl: ttl})
+	for _, ttl := range []*uint32{nil, new(uint32(0)), new(uint32(60))} {
+		page.Steps = append(page.Steps, &pb.RollbackStep{Key: "a", ToVersion: new(uint64(1)), IfVersion: new(uint64(2)), Ttl: ttl})
 	}
 	server := quotaHistory{outcomes: "+", plan: page, requests: make(chan *pb.RollbackRequest, 1)}
 	client := historyClient(t, pastReadsVersion, server)

@@ -177,7 +177,7 @@ func (c *Client) Close() error {
 func endpointsOf(config Config, secured bool) []string {
 	endpoints := slices.Clone(config.Endpoints)
 	if len(endpoints) == 0 {
-		for _, address := range strings.Split(cmp.Or(os.Getenv("KVSTORE_ENDPOINTS"), defaultEndpoint), ",") {
+		for address := range strings.SplitSeq(cmp.Or(os.Getenv("KVSTORE_ENDPOINTS"), defaultEndpoint), ",") {
 			endpoints = append(endpoints, strings.TrimSpace(address))
 		}
 	}

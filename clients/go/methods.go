@@ -48,8 +48,7 @@ var (
 		},
 		unwrap: (*pb.SessionResponse).GetGet,
 		result: func(answer *pb.GetResponse, err error) (*Entry, error) {
-			var failure *Error
-			if errors.As(err, &failure) && failure.Reason == reasonKeyNotFound {
+			if failure, ok := errors.AsType[*Error](err); ok && failure.Reason == reasonKeyNotFound {
 				return nil, nil
 			}
 			if err != nil {

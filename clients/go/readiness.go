@@ -46,8 +46,7 @@ func awaitBuild[B build](ctx context.Context, c *Client, noun, name string, list
 		poll, cancel := context.WithTimeout(ctx, c.timeout)
 		builds, err := list(poll)
 		cancel()
-		var failure *Error
-		if errors.As(err, &failure) && (failure.retryable() || failure.Code == codes.DeadlineExceeded) {
+		if failure, ok := errors.AsType[*Error](err); ok && (failure.retryable() || failure.Code == codes.DeadlineExceeded) {
 			continue
 		}
 		if err != nil {

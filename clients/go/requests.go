@@ -107,15 +107,13 @@ func checked(call calls, given []Option) (options, error) {
 		return o, err
 	}
 	if o.requestID == nil {
-		id := newRequestID()
-		o.requestID = &id
+		o.requestID = new(newRequestID())
 	}
 	return o, checkText(reasonInvalidRequestID, "the request id", *o.requestID)
 }
 
 func newRequestID() string {
 	var id [16]byte
-	// Does not fail on any system that Go runs on; from Go 1.24 on it never returns an error.
-	_, _ = rand.Read(id[:])
+	rand.Read(id[:])
 	return hex.EncodeToString(id[:])
 }

@@ -181,8 +181,8 @@ func (c *Client) applyRollbackPages(ctx context.Context, pages [][]RollbackStep,
 
 // withProgress returns a copy of a page's error that also counts the keys of the applied pages.
 func withProgress(err error, restored int) error {
-	var failure *Error
-	if !errors.As(err, &failure) {
+	failure, ok := errors.AsType[*Error](err)
+	if !ok {
 		return err
 	}
 

@@ -212,11 +212,9 @@ func (r *router) mayLearn() bool {
 func (r *router) learn() {
 	var checks sync.WaitGroup
 	for _, member := range r.learned(r.ask()) {
-		checks.Add(1)
-		go func() {
-			defer checks.Done()
+		checks.Go(func() {
 			r.check(member)
-		}()
+		})
 	}
 	checks.Wait()
 	r.mutex.Lock()

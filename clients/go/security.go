@@ -255,8 +255,7 @@ func (s *security) read(name string) ([]byte, error) {
 		content, err = io.ReadAll(io.LimitReader(file, securityFileMax+1))
 	}
 	if err != nil {
-		var why *os.PathError
-		if errors.As(err, &why) {
+		if why, ok := errors.AsType[*os.PathError](err); ok {
 			err = why.Err
 		}
 		return nil, s.unfit(name, "cannot be read: "+err.Error())

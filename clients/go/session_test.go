@@ -375,9 +375,7 @@ func TestASessionServesManyGoroutines(t *testing.T) {
 	})}, WithWindow(16))
 	var group sync.WaitGroup
 	for worker := range 8 {
-		group.Add(1)
-		go func() {
-			defer group.Done()
+		group.Go(func() {
 			for i := range 200 {
 				key := fmt.Sprint(worker, "/", i)
 				if entry, err := session.Get(context.Background(), key).Wait(context.Background()); err != nil || entry.Key != key {
@@ -385,7 +383,7 @@ func TestASessionServesManyGoroutines(t *testing.T) {
 					return
 				}
 			}
-		}()
+		})
 	}
 	group.Wait()
 }

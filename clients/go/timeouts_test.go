@@ -1,5 +1,3 @@
-//go:build go1.25
-
 // Tests of timeouts. They run in virtual time, which advances only while every goroutine is blocked, so the speed of
 // the machine cannot affect them.
 

@@ -26,7 +26,7 @@ var eventKinds = map[byte]pb.EventKind{
 // message builds a response from events written as "a=1 a~1 a-2": key, event type, version.
 func message(events, token string) *pb.WatchResponse {
 	made := &pb.WatchResponse{Token: token}
-	for _, event := range strings.Fields(events) {
+	for event := range strings.FieldsSeq(events) {
 		item := item(event[:1])
 		_, _ = fmt.Sscan(event[2:], &item.Version)
 		made.Events = append(made.Events, &pb.Event{Kind: eventKinds[event[1]], Item: item})

@@ -32,7 +32,7 @@ func main() {
 	lines := bufio.NewScanner(os.Stdin)
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
-		for _, call := range strings.Split(lines.Text(), ";") {
+		for call := range strings.SplitSeq(lines.Text(), ";") {
 			words := strings.Fields(call)
 			go func() { fmt.Println(words[0], run(ctx, client, words[1:])) }()
 		}
