@@ -31,7 +31,7 @@ MODULE_RULES = {
     "_history_methods.py": {},
     "_lock.py": {r"for asyncio": "for the blocking client", r"\bwatch_in_task\b": "watch_in_thread"},
     "_session_operations.py": {
-        r"(?=from typing )": "from concurrent.futures import Future\n",
+        r"(?=from collections\.abc )": "from concurrent.futures import Future\n",
         r"\) -> ([^:]+):": r") -> Future[\1]:",
         r"\bReturns ": "Returns a future of ",
         r", or `None`": ", or of `None`",
@@ -41,7 +41,6 @@ MODULE_RULES = {
 COMMON_RULES = {
     r"use `async with`": "use it as a context manager",
     r"\b(async|await) ": "",
-    r"\bAsyncGenerator\[(.+), None\]": r"Generator[\1, None, None]",
     r"\bAsync(?=[A-Z])": "",
     r"\b_aio_": "_",
     r"\b__a(enter|exit)__": r"__\1__",

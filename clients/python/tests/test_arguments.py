@@ -119,7 +119,7 @@ def test_an_argument_of_the_client_is_named(kind: str, options: dict[str, Any], 
 
 
 def test_types_that_stand_for_the_right_ones_are_taken(open_client: Open, serve: Serve) -> None:
-    class Key(str, Enum):
+    class Key(str, Enum):  # noqa: UP042, because `str` of such a member, unlike a `StrEnum`, is not its value
         A = "a"
 
     class Number:

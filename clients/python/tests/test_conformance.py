@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import asdict
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -26,7 +26,7 @@ from kvstore.v1 import kv_pb2
 
 FOLDER = Path(__file__).parents[2] / "conformance"
 PIPELINING = os.environ.get("CONFORMANCE_PIPELINING")
-EPOCH = datetime.fromtimestamp(0, timezone.utc)
+EPOCH = datetime.fromtimestamp(0, UTC)
 MILLISECOND = timedelta(milliseconds=1)
 COMPARISONS: dict[str, kvstore.Comparison] = {
     "equal": "==",

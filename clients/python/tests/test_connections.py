@@ -1,6 +1,9 @@
 """Connections of both clients: certificates, headers, interceptors, proxies."""
 
+import os
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -129,6 +132,31 @@ def test_interceptors_see_every_call(open_client: Open, serve: Serve, request: p
     for _ in client.scan():
         break
     assert tracer.methods == ["Range", "Scan", "Scan"]
+
+
+CLOSE_DURING_A_CALL = """
+import sys, time, grpc, kvstore
+
+class Closer(grpc.UnaryUnaryClientInterceptor):
+    def intercept_unary_unary(self, continuation, details, request):
+        client.close()
+        time.sleep(0.2)
+        return continuation(details, request)
+
+client = kvstore.Client(sys.argv[1], interceptors=[Closer()], route=False)
+try:
+    client.get("a")
+except RuntimeError as error:
+    print(error)
+"""
+
+
+def test_close_during_the_first_intercepted_call_raises_instead_of_crashing(serve: Serve) -> None:
+    # With this variable, glibc overwrites freed memory, so that a use of the closed channel crashes reliably.
+    environment = os.environ | {"MALLOC_PERTURB_": "165"}
+    command = [sys.executable, "-c", CLOSE_DURING_A_CALL, serve(STORED).endpoint]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=30)
+    assert (done.returncode, done.stdout) == (0, "the client is closed\n"), done.stderr
 
 
 @pytest.fixture

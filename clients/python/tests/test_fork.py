@@ -238,11 +238,6 @@ def test_grpc_stays_initialized_after_the_last_client_is_freed(run) -> None:  # 
     # A fork during gRPC's shutdown hangs only rarely, so this test checks that gRPC's threads are never replaced.
     printed, errors = run("""
         import gc
-        import grpc
-
-        version = tuple(map(int, grpc.__version__.split(".")[:2]))
-        if "GRPC_ENABLE_FORK_SUPPORT" in os.environ and version < (1, 82):
-            sys.exit()
 
         def threads_of_a_new_client():
             gc.collect()
@@ -256,8 +251,6 @@ def test_grpc_stays_initialized_after_the_last_client_is_freed(run) -> None:  # 
         check()
         print(forked(check))
     """)
-    if not printed:
-        pytest.skip("the fork support of this gRPC version does not allow an idle channel")
     assert printed == ["True", "True", "0"], errors
 
 

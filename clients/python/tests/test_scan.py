@@ -1,7 +1,6 @@
 """Scans are lazy, close when the loop exits, and resume after a failure. Each test runs with both clients."""
 
 import asyncio
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -85,7 +84,7 @@ def test_asyncio_a_cancelled_task_gets_no_further_entry(serve: Serve, walk: str)
 
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(work())
-    assert len(found) == 3 or (len(found) < 1_000 and sys.version_info < (3, 11))
+    assert len(found) == 3
     assert walk == "range" or closed.wait(5)
 
 
@@ -118,7 +117,7 @@ def test_asyncio_a_timeout_ends_a_range_within_a_page(serve: Serve) -> None:
 
     async def story() -> None:
         async with AsyncClient(serve(answer(page)).endpoint, route=False) as client:
-            with pytest.raises(asyncio.TimeoutError):
+            with pytest.raises(TimeoutError):
                 await asyncio.wait_for(work(client), 0.1)
 
     asyncio.run(story())

@@ -230,7 +230,7 @@ def test_asyncio_an_abandoned_operation_keeps_its_place_in_the_window(serve: Ser
     async def story() -> None:
         async with AsyncClient(serve(held).endpoint) as client:
             session = client.session(window=1)
-            with pytest.raises(asyncio.TimeoutError):
+            with pytest.raises(TimeoutError):
                 await asyncio.wait_for(session.put("a", 1), 0.1)
             second = asyncio.create_task(session.put("a", 2))
             assert await asyncio.to_thread(held.arrived.acquire, timeout=5)

@@ -11,17 +11,12 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.request import urlopen
 
-import grpc
 import pytest
 
 from kvstore import AsyncClient, Client
 from kvstore.testing import Server
 
 Open = Callable[..., Any]
-
-#: True if grpcio follows a stream limit below 100.
-SCALES_CONNECTIONS = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 85)  # type: ignore[attr-defined,unused-ignore]
-LOW_LIMIT = pytest.param(2, marks=pytest.mark.skipif(not SCALES_CONNECTIONS, reason="needs a newer grpcio"))
 
 
 @dataclass
@@ -46,7 +41,7 @@ def node(request: pytest.FixtureRequest) -> Iterator[Node]:
         yield Node(server.endpoint, server.http, request.param)
 
 
-@pytest.mark.parametrize("node", [1024, 100, LOW_LIMIT], indirect=True)
+@pytest.mark.parametrize("node", [1024, 100, 2], indirect=True)
 def test_watches_beyond_the_limit_start_and_do_not_block_other_calls(open_client: Open, node: Node) -> None:
     client = open_client(node.endpoint)
     with ExitStack() as stack:
@@ -60,7 +55,7 @@ def test_watches_beyond_the_limit_start_and_do_not_block_other_calls(open_client
             assert next(change for change in watch if change.kind == "put").version == version
 
 
-@pytest.mark.parametrize("node", [100, LOW_LIMIT], indirect=True)
+@pytest.mark.parametrize("node", [100, 2], indirect=True)
 def test_sessions_beyond_the_limit_start(node: Node) -> None:
     count = node.limit + 5
     with Client(node.endpoint) as client, ExitStack() as stack:

@@ -1,7 +1,7 @@
 """The quota error, aggregates, times and key patterns against a scripted server."""
 
 from collections.abc import Callable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
 from typing import Any
@@ -61,7 +61,7 @@ def test_requests_never_reach_an_old_cluster(serve: Serve, open_client: Open, mo
 def test_time_query_encodes_its_operand_and_checks_every_page(serve: Serve, open_client: Open) -> None:
     current = answer(kv_pb2.QueryResponse(query_version=3, next_page_token="more"))
     server = with_version(6, serve(current, answer(kv_pb2.QueryResponse(query_version=2))))
-    before = field("/a", "<", datetime(2026, 3, 1, 9, tzinfo=timezone.utc))
+    before = field("/a", "<", datetime(2026, 3, 1, 9, tzinfo=UTC))
 
     with pytest.raises(Unsupported, match="as_time"):
         open_client(server, route=False).query_count(filter=[before], as_time=["/a"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 from dataclasses import dataclass, field
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
@@ -17,7 +17,7 @@ import kvstore
 from kvstore import DecodeError, Entry
 
 T = TypeVar("T")
-MIDNIGHT = datetime(2026, 3, 1, tzinfo=timezone.utc)
+MIDNIGHT = datetime(2026, 3, 1, tzinfo=UTC)
 LONG = Decimal("12345678901234567890.10")
 Color = Enum("Color", {"RED": "red"})
 Access = Flag("Access", "READ WRITE")
@@ -41,8 +41,16 @@ class Tree:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046, because both ways to declare a generic class must work
     items: list[T]
+
+
+@dataclass
+class Page[Item]:
+    items: list[Item]
+
+
+type Pages[Item] = list[Page[Item]]
 
 
 @dataclass
@@ -93,6 +101,7 @@ def decode(text, kind):
     [
         (Tree, Tree([Line(LONG, MIDNIGHT)], Tree())),
         (Box[UUID], Box([UUID(int=1)])),
+        (Pages[UUID], [Page([UUID(int=1)])]),
         (Box[date] | DateBox, DateBox([date.max], "all members survive")),
         (tuple[Color, Access, time], (Color.RED, Access.READ | Access.WRITE, time(1, 2))),
         (dict[int, dict[Color, frozenset[int]]], {1: {Color.RED: frozenset({1, 2})}}),

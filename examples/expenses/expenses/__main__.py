@@ -4,7 +4,7 @@ import argparse
 import re
 import sys
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta, UTC
 from decimal import Decimal
 
 from kvstore import Client, KvError
@@ -38,7 +38,7 @@ def format_cents(cents: int) -> str:
 
 
 def run(ledger: Ledger, flags: Flags, given: argparse.Namespace) -> None:
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     match given.command:
         case "init":
             ledger.create_index()

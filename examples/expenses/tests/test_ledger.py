@@ -1,14 +1,14 @@
 """Each test gets its own empty server from the `kvstore_client` fixture, which is installed with the client."""
 
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta, UTC
 
 import pytest
 
 from expenses.ledger import Ledger
 
-MARCH = datetime(2026, 3, 1, tzinfo=timezone.utc)
-APRIL = datetime(2026, 4, 1, tzinfo=timezone.utc)
+MARCH = datetime(2026, 3, 1, tzinfo=UTC)
+APRIL = datetime(2026, 4, 1, tzinfo=UTC)
 
 
 @pytest.fixture

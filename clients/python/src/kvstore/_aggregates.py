@@ -3,8 +3,6 @@
 This module does no I/O and does not sleep.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from kvstore import _aio_transport as transport
 from kvstore import _arguments as arguments
@@ -55,8 +55,6 @@ from kvstore.v1.kv_pb2 import Operation as TxnOperation
 
 if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
-
-T = TypeVar("T")
 
 
 class AsyncClient(AsyncHistoryMethods):
@@ -422,7 +420,7 @@ class AsyncClient(AsyncHistoryMethods):
         operation = txn(when, do, otherwise, request_id)
         return await self._run(operation.with_comment(comment), timeout)
 
-    async def transact(
+    async def transact[T](
         self,
         function: Callable[[AsyncTransaction], Awaitable[T]],
         *,
@@ -470,7 +468,7 @@ class AsyncClient(AsyncHistoryMethods):
         page_size: int | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> AsyncGenerator[Entry, None]:
+    ) -> AsyncGenerator[Entry]:
         """Iterates in order over the keys with `prefix` from `start` up to, but excluding, `end`. Fetches pages on
         demand.
 
@@ -501,7 +499,7 @@ class AsyncClient(AsyncHistoryMethods):
         page_size: int | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> AsyncGenerator[Entry | str, None]:
+    ) -> AsyncGenerator[Entry | str]:
         """Like `range`, but lists one folder level.
 
         Keys that contain `delimiter` after `prefix` are replaced by their common prefix, a `str` that ends with the
@@ -539,7 +537,7 @@ class AsyncClient(AsyncHistoryMethods):
         fields: Iterable[str] = (),
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> AsyncGenerator[Entry, None]:
+    ) -> AsyncGenerator[Entry]:
         """Like `range`, but uses one stream. Leaving the loop closes the stream, and a broken stream is resumed.
 
         filter: with a filter, it reads pages like `range`, because a filtered stream can be silent for long.
@@ -571,7 +569,7 @@ class AsyncClient(AsyncHistoryMethods):
         page_size: int | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> AsyncGenerator[Entry, None]:
+    ) -> AsyncGenerator[Entry]:
         """Like `range`, but can also order by fields and test membership. Needs cluster version 4.
 
         filter: field tests, and the membership tests `field_contains`, `field_contains_any` and `field_one_of`.
@@ -824,7 +822,7 @@ class AsyncClient(AsyncHistoryMethods):
         filter: Iterable[FieldTest] = (),
         fields: Iterable[str] = (),
         progress: bool = False,
-    ) -> AsyncGenerator[Change, None]:
+    ) -> AsyncGenerator[Change]:
         """Streams changes to keys indefinitely: puts, deletes and expirations.
 
         Watches the union of `keys`, `prefix` and the range from `start` up to, but excluding, `end`, or all keys if
@@ -844,7 +842,7 @@ class AsyncClient(AsyncHistoryMethods):
             Watching(keys, prefix, start, end, token, state, keys_only, progress, filter=filter, fields=fields)
         )
 
-    def _watch(self, watching: Watching) -> AsyncGenerator[Change, None]:
+    def _watch(self, watching: Watching) -> AsyncGenerator[Change]:
         return transport.watch(self, watching)
 
     async def cache(
@@ -892,9 +890,7 @@ class AsyncClient(AsyncHistoryMethods):
         """Describes a lease, and with `keys` lists its keys. Returns `None` if the lease has ended."""
         return await self._run(leases.get(id, keys), timeout)
 
-    def list_leases(
-        self, *, page_size: int | None = None, timeout: float | None = None
-    ) -> AsyncGenerator[LeaseInfo, None]:
+    def list_leases(self, *, page_size: int | None = None, timeout: float | None = None) -> AsyncGenerator[LeaseInfo]:
         """Iterates over the user's leases, or all leases for an administrator. `timeout` applies to each page."""
         return self._paged_items(leases.LeasePages(page_size), timeout)
 
@@ -956,7 +952,7 @@ class AsyncClient(AsyncHistoryMethods):
         number, address = self._endpoints.current_address()
         return number, self._streams.acquire(address)
 
-    def _paged_items(self, pages: Pages[T], timeout: float | None) -> AsyncGenerator[T, None]:
+    def _paged_items[T](self, pages: Pages[T], timeout: float | None) -> AsyncGenerator[T]:
         return transport.items(self, pages, self._call_timeout(timeout))
 
     def _call_timeout(self, timeout: float | None) -> float:
@@ -972,7 +968,7 @@ class AsyncClient(AsyncHistoryMethods):
         self._cluster_version = version
         return check.time_left()
 
-    async def _run(self, operation: Operation[T], timeout: float | None) -> T:
+    async def _run[T](self, operation: Operation[T], timeout: float | None) -> T:
         self._binding.enter()
         if required := operation.required_version:
             timeout = await self._check_version(timeout, required)

@@ -1,12 +1,9 @@
 """The key history methods of `AsyncClient`."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from collections.abc import AsyncGenerator
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from kvstore import _history as key_history
 from kvstore import _past as past
@@ -18,8 +15,6 @@ from kvstore._readiness import BuildWait
 from kvstore._rollback import PlanPages, RollbackPlan
 from kvstore.errors import KvError, QuotaExceeded
 
-T = TypeVar("T")
-
 
 class AsyncHistoryMethods:
     """Manages history policies, reads past versions, and rolls keys back. Needs cluster version 6."""
@@ -27,10 +22,10 @@ class AsyncHistoryMethods:
     _timeout: float
 
     @abstractmethod
-    async def _run(self, operation: Operation[T], timeout: float | None) -> T: ...
+    async def _run[T](self, operation: Operation[T], timeout: float | None) -> T: ...
 
     @abstractmethod
-    def _paged_items(self, pages: Pages[T], timeout: float | None) -> AsyncGenerator[T, None]: ...
+    def _paged_items[T](self, pages: Pages[T], timeout: float | None) -> AsyncGenerator[T]: ...
 
     async def enable_history(
         self,
@@ -90,7 +85,7 @@ class AsyncHistoryMethods:
         omit_values: bool = False,
         page_size: int | None = None,
         timeout: float | None = None,
-    ) -> AsyncGenerator[KeyVersion, None]:
+    ) -> AsyncGenerator[KeyVersion]:
         """Iterates over the versions of a key, newest first. `timeout` applies to each page.
 
         since: omit the changes before this time, which needs a time zone.
@@ -108,7 +103,7 @@ class AsyncHistoryMethods:
         omit_values: bool = False,
         page_size: int | None = None,
         timeout: float | None = None,
-    ) -> AsyncGenerator[KeyVersion, None]:
+    ) -> AsyncGenerator[KeyVersion]:
         """Like `history`, for all keys under a prefix, in key order."""
         return self._paged_items(VersionPages("prefix", prefix, since, deleted_only, omit_values, page_size), timeout)
 
@@ -133,7 +128,7 @@ class AsyncHistoryMethods:
         keys_only: bool = False,
         page_size: int | None = None,
         timeout: float | None = None,
-    ) -> AsyncGenerator[Entry, None]:
+    ) -> AsyncGenerator[Entry]:
         """Like `get_at`, for all keys under a prefix, in key order. One policy must cover the entire prefix.
 
         All reads of one time see the same state, which has each transaction whole or not at all.

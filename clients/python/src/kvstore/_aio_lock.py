@@ -83,7 +83,7 @@ class AsyncElection:
         """Returns the leader's entry, whose version is its fencing token, or `None` if there is no leader."""
         return await self._client.get(self.name, timeout=timeout)
 
-    def observe(self) -> AsyncGenerator[Entry | None, None]:
+    def observe(self) -> AsyncGenerator[Entry | None]:
         """Yields the current result of `leader`, and then each change."""
         self._client._endpoints.check()
         return _holders(self._client, HolderTracker(self.name))
@@ -132,14 +132,14 @@ async def _compete(client: AsyncClient, acquisition: Acquisition, lease: AsyncLe
                 acquisition.blocked_by(holder)
 
 
-async def _holders(client: AsyncClient, tracker: HolderTracker) -> AsyncGenerator[Entry | None, None]:
+async def _holders(client: AsyncClient, tracker: HolderTracker) -> AsyncGenerator[Entry | None]:
     async with aclosing(client._watch(tracker.watching)) as changes:
         async for change in changes:
             if tracker.update(change):
                 yield tracker.holder
 
 
-async def _poll(client: AsyncClient, acquisition: Acquisition) -> AsyncGenerator[Entry | None, None]:
+async def _poll(client: AsyncClient, acquisition: Acquisition) -> AsyncGenerator[Entry | None]:
     """Replaces `_holders` where a watch would block the greenlets that hold the lock and renew the leases."""
     while True:
         yield await client.get(acquisition.name, timeout=acquisition.call_timeout())

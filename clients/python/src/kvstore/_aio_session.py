@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
@@ -22,8 +22,6 @@ from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
 
 if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
-
-T = TypeVar("T")
 
 
 class AsyncSession(AsyncSessionOperations):
@@ -56,8 +54,6 @@ class AsyncSession(AsyncSessionOperations):
         #: The last failed check, by the required version, because a cluster may pass only a lower one.
         self._check_errors: dict[int, KvError] = {}
         self._window = asyncio.Semaphore(window)
-        #: Admits operations to the window in FIFO order, which the semaphore of early Python 3.10 releases does not.
-        self._window_order = asyncio.Lock()
         self._outgoing: asyncio.Queue[SessionRequest | None] = asyncio.Queue()
         self._in_flight: dict[int, tuple[Operation[Any], asyncio.Future[Any]]] = {}
         self._started = 0
@@ -104,11 +100,10 @@ class AsyncSession(AsyncSessionOperations):
         if self._broken is not None and not self._handover.is_due():
             raise self._broken
 
-    async def _run(self, operation: Operation[T]) -> T:
+    async def _run[T](self, operation: Operation[T]) -> T:
         check_loop(self._reader.get_loop(), "session")
         await self._admit(operation)
-        async with self._window_order:
-            await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
+        await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
         if not self._closed and self._handover.is_due():
             self._begin_handover()
         if why := refusal(self._closed, self._broken):

@@ -1,10 +1,7 @@
 """The operations that `AsyncSession` pipelines."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
@@ -13,14 +10,12 @@ from kvstore._arguments import Ttl
 from kvstore._leases import LeaseInfo
 from kvstore._operations import UNSET, Consistency, Entry, Operation, Unset
 
-T = TypeVar("T")
-
 
 class AsyncSessionOperations(ABC):
     """Builds each operation and passes it to the session's stream."""
 
     @abstractmethod
-    async def _run(self, operation: Operation[T]) -> T: ...
+    async def _run[T](self, operation: Operation[T]) -> T: ...
 
     async def put(
         self,

@@ -6,7 +6,7 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 import grpc.aio
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
 
-T = TypeVar("T")
 
 #: The longest time that a range may block the event loop while it yields the entries of a page.
 TURN_SECONDS = 0.001
@@ -38,7 +37,7 @@ TURN_SECONDS = 0.001
 Interceptor = grpc.aio.ClientInterceptor
 
 
-async def retry(client: AsyncClient, operation: Operation[T], timeout: float | None, spread: bool) -> T:
+async def retry[T](client: AsyncClient, operation: Operation[T], timeout: float | None, spread: bool) -> T:
     """Sends a unary call until it succeeds or the retry policy gives up."""
     # Only the version check is so cheap that a slow response suggests a frozen node.
     failover = operation is CLUSTER_VERSION
@@ -134,7 +133,7 @@ async def _unary(client: AsyncClient, wait: Wait, limit: float) -> tuple[Any, An
     return answer, metadata
 
 
-async def items(client: AsyncClient, pages: Pages[T], timeout: float) -> AsyncGenerator[T, None]:
+async def items[T](client: AsyncClient, pages: Pages[T], timeout: float) -> AsyncGenerator[T]:
     """Yields the items of each page, and fetches pages on demand."""
     while not pages.finished:
         page = await client._run(pages.page(), timeout)
@@ -147,7 +146,7 @@ async def items(client: AsyncClient, pages: Pages[T], timeout: float) -> AsyncGe
             yield item
 
 
-async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry, None]:
+async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry]:
     """Yields the entries of a scan, and resumes its stream after a failure."""
     wait = client._timeout if timeout is None else timeout
     attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
@@ -195,12 +194,12 @@ async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncG
         await asyncio.sleep(attempts.wait_after(error, number))
 
 
-async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Change, None]:
+async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Change]:
     """Yields the changes of a watch, and resumes its stream after a failure."""
     if watching.needs_v3:
         try:
             await client._check_version(watching.timeout)
-        except (KvError, RuntimeError):
+        except KvError, RuntimeError:
             if client._endpoints.closed:
                 return
             raise
@@ -275,9 +274,9 @@ class Turn:
 
 
 def _cancels() -> int:
-    """Returns the running task's cancellation count, which Python 3.10 does not expose."""
-    task: Any = asyncio.current_task()
-    return task.cancelling() if hasattr(task, "cancelling") else 0
+    """Returns the running task's cancellation count."""
+    task = asyncio.current_task()
+    return 0 if task is None else task.cancelling()
 
 
 def new_stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:

@@ -4,8 +4,6 @@ A model is written with its serialization aliases, but Pydantic looks only for i
 the default if they differ. This module moves each such member, guided by the model's core schema.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any

@@ -1,17 +1,13 @@
 """Validates arguments before anything is sent. Each `TypeError` or `ValueError` names the argument."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Iterable
 from datetime import timedelta
 from numbers import Real
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore._encoding import encode
-
-M = TypeVar("M")
 
 #: A time to live: seconds, or a `timedelta`. It is rounded up to whole seconds.
 Ttl = float | timedelta
@@ -134,7 +130,7 @@ def texts(name: str, values: object) -> list[str]:
     return [text(f"{name}[{index}]", value) for index, value in enumerate(values)]
 
 
-def instances(name: str, values: object, kind: type[M]) -> list[M]:
+def instances[M](name: str, values: object, kind: type[M]) -> list[M]:
     """Validates and returns an iterable of `kind` instances."""
     if not isinstance(values, Iterable):
         raise wrong_type(name, f"an iterable of {kind.__name__}", values)

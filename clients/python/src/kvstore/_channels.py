@@ -1,7 +1,5 @@
 """Opens the channel to a node: options, certificates, proxies, interceptors."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from collections.abc import Sequence
@@ -66,6 +64,23 @@ LOOP_INTERCEPTORS: tuple[type, ...] = (
 )
 
 
+class _UnregisteredChannel:
+    """A proxy for a channel that keeps generated stubs from registering their methods with gRPC.
+
+    With interceptors, grpcio registers a method during its first call. If another thread has just closed the channel,
+    the registration uses freed memory and crashes the process.
+    """
+
+    def __init__(self, channel: grpc.Channel | grpc.aio.Channel) -> None:
+        self._channel = channel
+
+    def __getattr__(self, name: str) -> Any:
+        def create_callable(method: str, *, _registered_method: bool = False, **codecs: Any) -> Any:
+            return getattr(self._channel, name)(method, **codecs)
+
+        return create_callable
+
+
 class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServiceStub, PastStateServiceStub):
     """The methods of all key services on one channel, and its pipeline unless calls must not share messages."""
 
@@ -74,11 +89,10 @@ class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServi
         self.pipeline = pipeline
         #: True once a hedge has closed the channel.
         self.is_discarded = False
-        KvServiceStub.__init__(self, channel)
-        QueryServiceStub.__init__(self, channel)
-        HistoryServiceStub.__init__(self, channel)
-        AggregationServiceStub.__init__(self, channel)
-        PastStateServiceStub.__init__(self, channel)
+        unregistered = _UnregisteredChannel(channel)
+        services: tuple[Any, ...] = Stub.__bases__
+        for service in services:
+            service.__init__(self, unregistered)
 
 
 @dataclass(frozen=True)
@@ -162,7 +176,6 @@ def _stream_options() -> list[Option]:
         ("grpc.use_local_subchannel_pool", 1),
         ("grpc.client_idle_timeout_ms", STREAM_IDLE_MS),
         # Connection scaling makes gRPC open more connections if the server allows fewer streams than a channel carries.
-        # Versions without that feature ignore these options.
         (
             "grpc.service_config",
             json.dumps({"connectionScaling": {"maxConnectionsPerSubchannel": STREAMS_PER_CHANNEL}}),

@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
@@ -54,8 +54,6 @@ from kvstore.v1.kv_pb2 import Operation as TxnOperation
 
 if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceStub
-
-T = TypeVar("T")
 
 
 class Client(HistoryMethods):
@@ -419,7 +417,7 @@ class Client(HistoryMethods):
         operation = txn(when, do, otherwise, request_id)
         return self._run(operation.with_comment(comment), timeout)
 
-    def transact(
+    def transact[T](
         self, function: Callable[[Transaction], T], *, comment: str | None = None, timeout: float | None = None
     ) -> T:
         """Runs `function` in an optimistic transaction and returns its result. Its reads and writes are atomic.
@@ -463,7 +461,7 @@ class Client(HistoryMethods):
         page_size: int | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> Generator[Entry, None, None]:
+    ) -> Generator[Entry]:
         """Iterates in order over the keys with `prefix` from `start` up to, but excluding, `end`. Fetches pages on
         demand.
 
@@ -494,7 +492,7 @@ class Client(HistoryMethods):
         page_size: int | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> Generator[Entry | str, None, None]:
+    ) -> Generator[Entry | str]:
         """Like `range`, but lists one folder level.
 
         Keys that contain `delimiter` after `prefix` are replaced by their common prefix, a `str` that ends with the
@@ -532,7 +530,7 @@ class Client(HistoryMethods):
         fields: Iterable[str] = (),
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> Generator[Entry, None, None]:
+    ) -> Generator[Entry]:
         """Like `range`, but uses one stream. Leaving the loop closes the stream, and a broken stream is resumed.
 
         filter: with a filter, it reads pages like `range`, because a filtered stream can be silent for long.
@@ -564,7 +562,7 @@ class Client(HistoryMethods):
         page_size: int | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
-    ) -> Generator[Entry, None, None]:
+    ) -> Generator[Entry]:
         """Like `range`, but can also order by fields and test membership. Needs cluster version 4.
 
         filter: field tests, and the membership tests `field_contains`, `field_contains_any` and `field_one_of`.
@@ -817,7 +815,7 @@ class Client(HistoryMethods):
         filter: Iterable[FieldTest] = (),
         fields: Iterable[str] = (),
         progress: bool = False,
-    ) -> Generator[Change, None, None]:
+    ) -> Generator[Change]:
         """Streams changes to keys indefinitely: puts, deletes and expirations.
 
         Watches the union of `keys`, `prefix` and the range from `start` up to, but excluding, `end`, or all keys if
@@ -837,7 +835,7 @@ class Client(HistoryMethods):
             Watching(keys, prefix, start, end, token, state, keys_only, progress, filter=filter, fields=fields)
         )
 
-    def _watch(self, watching: Watching) -> Generator[Change, None, None]:
+    def _watch(self, watching: Watching) -> Generator[Change]:
         return transport.watch(self, watching)
 
     def cache(
@@ -885,9 +883,7 @@ class Client(HistoryMethods):
         """Describes a lease, and with `keys` lists its keys. Returns `None` if the lease has ended."""
         return self._run(leases.get(id, keys), timeout)
 
-    def list_leases(
-        self, *, page_size: int | None = None, timeout: float | None = None
-    ) -> Generator[LeaseInfo, None, None]:
+    def list_leases(self, *, page_size: int | None = None, timeout: float | None = None) -> Generator[LeaseInfo]:
         """Iterates over the user's leases, or all leases for an administrator. `timeout` applies to each page."""
         return self._paged_items(leases.LeasePages(page_size), timeout)
 
@@ -946,7 +942,7 @@ class Client(HistoryMethods):
         number, address = self._endpoints.current_address()
         return number, self._streams.acquire(address)
 
-    def _paged_items(self, pages: Pages[T], timeout: float | None) -> Generator[T, None, None]:
+    def _paged_items[T](self, pages: Pages[T], timeout: float | None) -> Generator[T]:
         return transport.items(self, pages, self._call_timeout(timeout))
 
     def _call_timeout(self, timeout: float | None) -> float:
@@ -962,7 +958,7 @@ class Client(HistoryMethods):
         self._cluster_version = version
         return check.time_left()
 
-    def _run(self, operation: Operation[T], timeout: float | None) -> T:
+    def _run[T](self, operation: Operation[T], timeout: float | None) -> T:
         if required := operation.required_version:
             timeout = self._check_version(timeout, required)
 

@@ -1,7 +1,5 @@
 """Decodes JSON into annotated types. It checks each part, and does not coerce: "1" and true are not integers."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math
@@ -12,7 +10,7 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Annotated, Any, Literal, NewType, TypeVar, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -66,7 +64,7 @@ def _is_whole_document(kind: Any) -> bool:
     origin = get_origin(kind) or kind
     if origin is Annotated:
         return _is_whole_document(get_args(kind)[0])
-    if origin in (Union, UnionType):
+    if origin is Union:
         return all(option is NoneType or _is_whole_document(option) for option in get_args(kind))
 
     names: list[object] = []
@@ -93,7 +91,7 @@ def _convert(part: Any, kind: Any, pointer: str) -> Any:
     if type(origin).__name__ == "TypeAliasType":
         return _convert(part, _substitute(origin.__value__, kind), pointer)
 
-    if origin in (Union, UnionType):
+    if origin is Union:
         return _union(part, kind, pointer)
     if origin is Literal or (isinstance(origin, type) and issubclass(origin, Enum)):
         return _choice(part, kind, pointer)
@@ -128,9 +126,7 @@ def _scalar(part: Any, kind: Any, pointer: str) -> Any:
         if kind is UUID and type(part) is str:
             return UUID(part)
         if kind in (datetime, date, time) and type(part) is str:
-            # Python 3.10 accepts neither "Z" nor fractions of arbitrary length.
-            padded = re.sub(r"\.\d+", lambda fraction: fraction[0].ljust(7, "0")[:7], part)
-            return kind.fromisoformat(padded.replace("Z", "+00:00"))
+            return kind.fromisoformat(part)
 
     raise _unexpected(part, kind, pointer)
 

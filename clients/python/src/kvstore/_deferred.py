@@ -1,7 +1,5 @@
 """Detects application functions whose body does not run when they are called: `async` and generator functions."""
 
-from __future__ import annotations
-
 import inspect
 
 

@@ -6,8 +6,6 @@ closed. grpcio has no public way to consume the remaining events, so this module
 nothing if they are missing.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any
@@ -43,7 +41,7 @@ class _DrainedCall:
     def __next__(self) -> Any:
         try:
             return next(self._call)
-        except (StopIteration, grpc.RpcError):
+        except StopIteration, grpc.RpcError:
             raise
         except BaseException:
             self._intact = False

@@ -3,12 +3,10 @@
 Times and decimals are written so that the server's filters and indexes order them correctly.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import re
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from uuid import UUID
@@ -78,7 +76,7 @@ def _simplify(value: object) -> object:
     if isinstance(value, datetime):
         if value.utcoffset() is None:
             raise ValueError(f"the datetime {value} has no time zone; set its tzinfo, as in datetime.now(timezone.utc)")
-        return value.astimezone(timezone.utc).isoformat(timespec="microseconds").replace("+00:00", "Z")
+        return value.astimezone(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
     if isinstance(value, date):
         return value.isoformat()
     if isinstance(value, time):

@@ -1,11 +1,8 @@
 """A client's endpoints: their addresses, one channel each, and failover between them."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 from urllib.parse import urlsplit
 
 from kvstore._arguments import texts
@@ -21,9 +18,6 @@ VARIABLE = "KVSTORE_ENDPOINTS"
 
 #: Header names and values, in gRPC's metadata format.
 Headers = tuple[tuple[str, str | bytes], ...]
-
-C = TypeVar("C")
-S = TypeVar("S")
 
 
 def parse(
@@ -51,7 +45,7 @@ def _parse_one(endpoint: str, scheme: str) -> tuple[str, bool]:
     return parts.netloc, parts.scheme == "https"
 
 
-class Endpoints(Generic[C, S]):
+class Endpoints[C, S]:
     """Opens channels on first use. Calls go to the last endpoint that responded, and fail over to the next one."""
 
     def __init__(

@@ -1,7 +1,5 @@
 """Tests on parts of JSON documents, for filters and transaction conditions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal
 

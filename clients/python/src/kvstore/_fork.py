@@ -10,8 +10,6 @@ gRPC busy, every use of a client in the child raises an error that explains this
 are not tracked.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import threading
@@ -31,10 +29,6 @@ _SUPPORT = os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower()
 GRPC_FORK_SUPPORT = _SUPPORT in ("1", "true", "yes")
 #: True if gRPC does not reset itself after a fork.
 NO_FORK_SUPPORT = _SUPPORT in ("0", "false", "no")
-_GRPC_VERSION = tuple(int(part) for part in grpc.__version__.split(".")[:2])
-#: True if the client keeps gRPC initialized with an idle channel. Any blocking channel installs gRPC's own fork hook,
-#: which before 1.82 terminates every child that is forked while an asyncio channel is open.
-KEEP_GRPC_INITIALIZED = not GRPC_FORK_SUPPORT or _GRPC_VERSION >= (1, 82)
 
 
 class Follower(Protocol):
@@ -149,7 +143,7 @@ class Forks:
 
         # When its last channel is freed, gRPC shuts down on a background thread, which a fork cannot wait for. A child
         # that is forked during the shutdown hangs when it opens a channel.
-        if KEEP_GRPC_INITIALIZED and self._idle_channel is None:
+        if self._idle_channel is None:
             self._idle_channel = grpc.insecure_channel("127.0.0.1:0")
 
         with self._changed:

@@ -5,8 +5,6 @@ moves those waits to gevent's thread pool. The client does not call it, because 
 process and must precede their first channel. eventlet has no equivalent.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from weakref import WeakSet

@@ -198,7 +198,7 @@ class LoopHedger(Hedger):
         """Returns `stub` if its node passes a health check."""
         try:
             health = await self._health(stub)(b"", timeout=CHECK_SECONDS, metadata=self._router.headers)
-        except (grpc.RpcError, grpc.aio.UsageError):
+        except grpc.RpcError, grpc.aio.UsageError:
             return None
         return stub if health == SERVING else None
 

@@ -1,11 +1,9 @@
 """The operations and results for history policies and past versions."""
 
-from __future__ import annotations
-
 import logging
 import math
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Literal
 
 from kvstore import _arguments as arguments
@@ -26,7 +24,7 @@ _OPERATIONS: dict[int, HistoryOperation] = {
     kv_pb2.HISTORY_OPERATION_ROLLBACK: "rollback",
 }
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
 
 

@@ -1,13 +1,10 @@
 # Generated from _aio_history_methods.py by clients/python/generate. Do not edit.
 """The key history methods of `Client`."""
 
-from __future__ import annotations
-
 import time
 from abc import abstractmethod
 from collections.abc import Generator
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from kvstore import _history as key_history
 from kvstore import _past as past
@@ -19,8 +16,6 @@ from kvstore._readiness import BuildWait
 from kvstore._rollback import PlanPages, RollbackPlan
 from kvstore.errors import KvError, QuotaExceeded
 
-T = TypeVar("T")
-
 
 class HistoryMethods:
     """Manages history policies, reads past versions, and rolls keys back. Needs cluster version 6."""
@@ -28,10 +23,10 @@ class HistoryMethods:
     _timeout: float
 
     @abstractmethod
-    def _run(self, operation: Operation[T], timeout: float | None) -> T: ...
+    def _run[T](self, operation: Operation[T], timeout: float | None) -> T: ...
 
     @abstractmethod
-    def _paged_items(self, pages: Pages[T], timeout: float | None) -> Generator[T, None, None]: ...
+    def _paged_items[T](self, pages: Pages[T], timeout: float | None) -> Generator[T]: ...
 
     def enable_history(
         self,
@@ -91,7 +86,7 @@ class HistoryMethods:
         omit_values: bool = False,
         page_size: int | None = None,
         timeout: float | None = None,
-    ) -> Generator[KeyVersion, None, None]:
+    ) -> Generator[KeyVersion]:
         """Iterates over the versions of a key, newest first. `timeout` applies to each page.
 
         since: omit the changes before this time, which needs a time zone.
@@ -109,7 +104,7 @@ class HistoryMethods:
         omit_values: bool = False,
         page_size: int | None = None,
         timeout: float | None = None,
-    ) -> Generator[KeyVersion, None, None]:
+    ) -> Generator[KeyVersion]:
         """Like `history`, for all keys under a prefix, in key order."""
         return self._paged_items(VersionPages("prefix", prefix, since, deleted_only, omit_values, page_size), timeout)
 
@@ -134,7 +129,7 @@ class HistoryMethods:
         keys_only: bool = False,
         page_size: int | None = None,
         timeout: float | None = None,
-    ) -> Generator[Entry, None, None]:
+    ) -> Generator[Entry]:
         """Like `get_at`, for all keys under a prefix, in key order. One policy must cover the entire prefix.
 
         All reads of one time see the same state, which has each transaction whole or not at all.

@@ -1,7 +1,5 @@
 """The operations for the server's lease calls."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

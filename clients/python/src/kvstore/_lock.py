@@ -84,7 +84,7 @@ class Election:
         """Returns the leader's entry, whose version is its fencing token, or `None` if there is no leader."""
         return self._client.get(self.name, timeout=timeout)
 
-    def observe(self) -> Generator[Entry | None, None, None]:
+    def observe(self) -> Generator[Entry | None]:
         """Yields the current result of `leader`, and then each change."""
         self._client._endpoints.check()
         return _holders(self._client, HolderTracker(self.name))
@@ -133,14 +133,14 @@ def _compete(client: Client, acquisition: Acquisition, lease: Lease) -> int:
                 acquisition.blocked_by(holder)
 
 
-def _holders(client: Client, tracker: HolderTracker) -> Generator[Entry | None, None, None]:
+def _holders(client: Client, tracker: HolderTracker) -> Generator[Entry | None]:
     with closing(client._watch(tracker.watching)) as changes:
         for change in changes:
             if tracker.update(change):
                 yield tracker.holder
 
 
-def _poll(client: Client, acquisition: Acquisition) -> Generator[Entry | None, None, None]:
+def _poll(client: Client, acquisition: Acquisition) -> Generator[Entry | None]:
     """Replaces `_holders` where a watch would block the greenlets that hold the lock and renew the leases."""
     while True:
         yield client.get(acquisition.name, timeout=acquisition.call_timeout())

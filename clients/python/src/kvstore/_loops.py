@@ -41,7 +41,7 @@ class LoopBinding:
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._cleanup: asyncio.Task[None] | None = None
-        self._shutdown_hook: AsyncGenerator[None, None] | None = None
+        self._shutdown_hook: AsyncGenerator[None] | None = None
 
     def enter(self) -> None:
         """Prepares the client for a call on the running loop, or raises."""
@@ -70,7 +70,7 @@ class LoopBinding:
             _advance(self._shutdown_hook)
 
 
-async def _drain_at_shutdown() -> AsyncGenerator[None, None]:
+async def _drain_at_shutdown() -> AsyncGenerator[None]:
     """Acts as a shutdown hook, because `asyncio.run` closes suspended generators after it has cancelled all tasks."""
     try:
         yield
@@ -78,7 +78,7 @@ async def _drain_at_shutdown() -> AsyncGenerator[None, None]:
         await asyncio.sleep(DRAIN_SECONDS)
 
 
-def _advance(hook: AsyncGenerator[None, None]) -> None:
+def _advance(hook: AsyncGenerator[None]) -> None:
     with suppress(StopIteration, StopAsyncIteration):
         hook.asend(None).send(None)
 

@@ -1,7 +1,5 @@
 """The entries of a prefix cache. This module does no I/O."""
 
-from __future__ import annotations
-
 import inspect
 import time
 from collections.abc import Callable, Iterable

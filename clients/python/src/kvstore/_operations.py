@@ -3,15 +3,13 @@
 Clients and sessions only transport these values.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import cache
-from typing import Any, Generic, Literal, Protocol, TypeVar, overload
+from typing import Any, Literal, Protocol, overload
 
 from google.protobuf.message import Message
 
@@ -21,8 +19,6 @@ from kvstore._arguments import Ttl
 from kvstore._strict import decode as strict_decode
 from kvstore.errors import DecodeError
 from kvstore.v1 import kv_pb2
-
-T = TypeVar("T")
 
 #: A consistency level. "linearizable" sees every write acknowledged before it began. "snapshot"
 #: does too, and reads one point in time. "stale" reads from any replica. "lease" trusts
@@ -75,7 +71,7 @@ class Entry:
         return json.loads(self.text)
 
     @overload
-    def decode(self, kind: type[T], *, strict: bool = False) -> T: ...
+    def decode[T](self, kind: type[T], *, strict: bool = False) -> T: ...
 
     @overload
     def decode(self, kind: object, *, strict: bool = False) -> Any: ...
@@ -158,7 +154,7 @@ class Stats:
 
 
 @dataclass(slots=True)  # Never modified, but a frozen instance takes several times as long to create.
-class Operation(Generic[T]):
+class Operation[T]:
     """One call. `name` is the field in a session request and, in CamelCase, the service method."""
 
     name: str
@@ -217,7 +213,7 @@ def _camel_case(name: str) -> str:
     return name.title().replace("_", "")
 
 
-class Pages(Protocol[T]):
+class Pages[T](Protocol):
     """A cursor over the results of a paged call."""
 
     @property
@@ -349,7 +345,7 @@ def get(key: str, consistency: Consistency, pointer: str | None = None) -> Opera
     )
 
 
-def _read(
+def _read[T](
     name: str,
     request: kv_pb2.GetRequest
     | kv_pb2.BatchGetRequest
@@ -505,7 +501,7 @@ class Walk:
 
         return self._page(merge, delimiter)
 
-    def _page(self, decode: Callable[[kv_pb2.RangeResponse], list[T]], delimiter: str = "") -> Operation[list[T]]:
+    def _page[T](self, decode: Callable[[kv_pb2.RangeResponse], list[T]], delimiter: str = "") -> Operation[list[T]]:
         size = self._page_size
         if self._left is not None and self._left < (PAGE_SIZE_USUAL if size is None else size):
             size = self._left
@@ -518,7 +514,7 @@ class Walk:
             needs_v3=self.needs_v3 or bool(delimiter),
         )
 
-    def _paged(self, items: list[T], token: str) -> list[T]:
+    def _paged[T](self, items: list[T], token: str) -> list[T]:
         self._token = token
         items = items[: self._left]
         if self._left is not None:

@@ -1,7 +1,5 @@
 """The operations that read keys as they were at a past time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 

@@ -9,7 +9,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import grpc
 import grpc.aio
@@ -45,11 +45,10 @@ _TIMED_OUT = Status(code=grpc.StatusCode.DEADLINE_EXCEEDED.value[0], message="De
 _NO_RESULT = Status(code=grpc.StatusCode.UNAVAILABLE.value[0], message="the pipeline ended without the call's result")
 
 #: The encoded response, the call's or the whole RPC's error, or `None` if the call must be sent as a unary RPC.
-Reply: TypeAlias = bytes | Status | grpc.RpcError | None
+type Reply = bytes | Status | grpc.RpcError | None
 
-W = TypeVar("W")
 #: A call's method, its encoded request, its deadline, and what its caller waits on.
-Queued = tuple[str, bytes, float, W]
+type Queued[W] = tuple[str, bytes, float, W]
 
 
 class PipelinedError(Exception):
@@ -80,7 +79,7 @@ def response_of(reply: bytes | Status | grpc.RpcError, operation: Operation[Any]
     raise PipelinedError(from_status(reply, write=write) if isinstance(reply, Status) else from_rpc(reply, write=write))
 
 
-class Pipeline(Generic[W]):
+class Pipeline[W]:
     """The pipelining state of one channel. Subclasses do the I/O."""
 
     #: The fewest calls for which a shared message is cheaper than unary RPCs.
@@ -134,7 +133,7 @@ class Pipeline(Generic[W]):
         return None
 
 
-def _messages(calls: list[Queued[W]]) -> Iterator[list[Queued[W]]]:
+def _messages[W](calls: list[Queued[W]]) -> Iterator[list[Queued[W]]]:
     """Divides `calls` into messages."""
     start = size = 0
     for index, call in enumerate(calls):

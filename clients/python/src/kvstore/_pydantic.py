@@ -4,8 +4,6 @@ Pydantic's own JSON has times of varying length and decimals as strings, which t
 it replaces NaN and secrets without an error. This module corrects those parts, unless they have a custom serializer.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from datetime import datetime, time
@@ -64,7 +62,7 @@ def _restore(encoded: Any, original: Any) -> object:
         return {name: _restore(item, original.get(name)) for name, item in encoded.items()}
 
     if isinstance(original, (list, tuple, deque)) and isinstance(encoded, list) and len(original) == len(encoded):
-        return list(map(_restore, encoded, original))
+        return list(map(_restore, encoded, original, strict=True))
     if isinstance(original, (set, frozenset)) and isinstance(encoded, list):
         # The two dumps of a set can differ in order.
         originals = {str(_default_json(item)): item for item in original}
@@ -93,6 +91,6 @@ def _quote(part: Any, validated: Any) -> object:
     if isinstance(part, list) and isinstance(validated, (set, frozenset)):
         return [_quote(item, next(iter(validated), None)) for item in part]
     if isinstance(part, list) and isinstance(validated, (list, tuple, deque)) and len(part) == len(validated):
-        return list(map(_quote, part, validated))
+        return list(map(_quote, part, validated, strict=True))
 
     return str(part) if isinstance(part, Decimal) and isinstance(validated, Decimal) else part

@@ -3,20 +3,16 @@
 This module does no I/O and does not sleep.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore import _arguments as arguments
 from kvstore._operations import PAGE_SIZE_USUAL, Consistency, Entry, Operation, _consistency, _lower_bound, _read, entry
 from kvstore.errors import Unsupported
 from kvstore.v1 import kv_pb2
 from kvstore.v1.kv_pb2 import FieldTest, MembershipTest
-
-T = TypeVar("T")
 
 #: The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
 _QUERY_VERSION_WITH_OPTIONS = 2
@@ -243,7 +239,7 @@ def drop_index(name: str) -> Operation[bool]:
     return Operation("drop_index", request, decode, write=True, missing=_UNIMPLEMENTED)
 
 
-def _query(request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse], T]) -> Operation[T]:
+def _query[T](request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse], T]) -> Operation[T]:
     """Reads one page, and rejects it if the node ignored an option. Each page may come from a different node."""
 
     def checked(response: kv_pb2.QueryResponse) -> T:
@@ -260,7 +256,7 @@ def _query(request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse]
     )
 
 
-def _supported(decode: Callable[[Any], T]) -> Callable[[Any], T]:
+def _supported[T](decode: Callable[[Any], T]) -> Callable[[Any], T]:
     """Wraps a decoder so that it raises `Unsupported` after UNIMPLEMENTED, for which it receives `None`."""
 
     def checked(response: Any) -> T:

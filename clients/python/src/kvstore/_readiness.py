@@ -3,18 +3,14 @@
 This module does no I/O and does not sleep.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Mapping
-from typing import Literal, TypeVar
+from typing import Literal
 
 from kvstore import _arguments as arguments
 from kvstore._retry import may_be_retried
 from kvstore.errors import DeadlineExceeded, KvError
-
-T = TypeVar("T")
 
 #: The delay between polls of a build doubles, because each poll contacts every shard.
 POLL_FIRST_SECONDS = 0.02
@@ -49,7 +45,7 @@ class BuildWait:
         if not (may_be_retried(error) or isinstance(error, DeadlineExceeded)):
             raise error
 
-    def find(self, by_name: Mapping[str, T]) -> T:
+    def find[T](self, by_name: Mapping[str, T]) -> T:
         """Returns the awaited index or policy, or raises if it was dropped."""
         if self._name in by_name:
             return by_name[self._name]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 
@@ -15,10 +15,8 @@ from kvstore._security import Security
 if TYPE_CHECKING:
     from kvstore._streams import Slot
 
-C = TypeVar("C")
 
-
-class Renewal(Generic[C]):
+class Renewal[C]:
     """Tracks the certificates of a set of channels, and the channels that earlier certificates have left behind.
 
     Every call holds its stub, so a retired channel has no calls once its stub is freed. The owner's lock guards changes.
@@ -95,7 +93,7 @@ class Handover:
         try:
             self.slot = self.slot.successor()
             open_stream(self.slot.stub, self.slot.release)
-        except (RuntimeError, ValueError):  # The client was closed.
+        except RuntimeError, ValueError:  # The client was closed.
             self.slot = None
             return False
         self.last_sent = None

@@ -3,8 +3,6 @@
 This module does no I/O and does not sleep.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

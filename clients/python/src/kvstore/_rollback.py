@@ -1,7 +1,5 @@
 """The operations and results for rolling back a key or a prefix."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

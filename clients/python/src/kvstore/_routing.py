@@ -16,15 +16,13 @@ Nodes are reached at the ring's addresses, with TLS if all endpoints use TLS. If
 disabled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 import grpc.aio
@@ -58,9 +56,6 @@ RING_KEPT_SECONDS = 15.0
 RING_SECONDS, CONNECT_SECONDS = 5.0, 2.0
 #: Seconds for which the connection to a node without replicas is kept.
 UNUSED_SECONDS = 60.0
-
-C = TypeVar("C")
-S = TypeVar("S")
 
 
 def shard_of(key: str, shards: int) -> int:
@@ -111,7 +106,7 @@ class Ring:
         return self.leaders + [address for replicas in self.replicas for address in replicas]
 
 
-class Router(Endpoints[C, S]):
+class Router[C, S](Endpoints[C, S]):
     """The non-blocking routing logic shared by both clients.
 
     Subclasses fetch the ring in `_start`.
@@ -345,12 +340,12 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
             return Ring(answer)
         except grpc.RpcError as failure:
             self.failed(number, from_rpc(failure, write=False))
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             pass  # Treat an invalid ring as missing.
         return None
 
 
-class LoopRouter(Router[grpc.aio.Channel, S]):
+class LoopRouter[S](Router[grpc.aio.Channel, S]):
     """Refreshes the ring in an asyncio task."""
 
     HEDGER = LoopHedger
@@ -404,6 +399,6 @@ class LoopRouter(Router[grpc.aio.Channel, S]):
             return Ring(answer)
         except grpc.RpcError as failure:
             self.failed(number, from_rpc(failure, write=False))
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             pass  # Treat an invalid ring as missing.
         return None

@@ -10,8 +10,6 @@
 `kvstore cert create` creates such directories. Error messages never include the contents of a key or token.
 """
 
-from __future__ import annotations
-
 import binascii
 import codecs
 import ipaddress
@@ -21,7 +19,7 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -98,7 +96,7 @@ class Security:
     def expiry(self) -> str | None:
         """Returns a message that names the certificate's file if the certificate in use has expired."""
         certificate = self._files.certificate
-        if certificate is None or (end := validity_of(certificate)[1]) >= datetime.now(timezone.utc):
+        if certificate is None or (end := validity_of(certificate)[1]) >= datetime.now(UTC):
             return None
         return (
             f"{self.directory / CERTIFICATE} expired at {end:%Y-%m-%dT%H:%M:%SZ}; replace it and tls.key with a valid"
@@ -128,7 +126,7 @@ class Security:
             return bool(self._token)
 
         # A valid certificate stays until its successor is valid.
-        return validity_of(files.certificate)[0] <= datetime.now(timezone.utc) or self.expiry() is not None
+        return validity_of(files.certificate)[0] <= datetime.now(UTC) or self.expiry() is not None
 
     def _read_files(self) -> TlsFiles:
         is_required = self._read(PRESENT) is not None
@@ -152,7 +150,7 @@ class Security:
             raise self._unfit(CERTIFICATE, "is missing, but tls.key exists")
         end = self._check_certificates(CERTIFICATE, certificate)
         self._check_key(key)
-        if end < datetime.now(timezone.utc):
+        if end < datetime.now(UTC):
             raise self._unfit(CERTIFICATE, f"expired on {end:%Y-%m-%d}; renew it with kvstore cert create --renew")
 
     def _check_certificates(self, name: str, pem: bytes) -> datetime:
@@ -162,7 +160,7 @@ class Security:
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode("ascii", "ignore"))
             return validity_of(pem)[1]
-        except (ssl.SSLError, ValueError, IndexError):
+        except ssl.SSLError, ValueError, IndexError:
             raise self._unfit(name, "contains a malformed certificate") from None
 
     def _check_key(self, key: bytes) -> None:
@@ -270,4 +268,4 @@ def _time_of(encoded: bytes) -> datetime:
     text = encoded.decode("ascii")
     if len(text) == len("YYMMDDHHMMSSZ"):
         text = ("19" if text >= "50" else "20") + text
-    return datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=timezone.utc)
+    return datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=UTC)

@@ -1,14 +1,12 @@
 """Pipelined operations for the blocking client: many in flight on one stream, each with its own future."""
 
-from __future__ import annotations
-
 import copy
 import queue
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import grpc
 
@@ -23,8 +21,6 @@ from kvstore._streams import Slot
 from kvstore.errors import KvError, Unavailable, from_rpc, from_status, from_transport
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
-
-T = TypeVar("T")
 
 
 def unchecked(required: int = 0) -> NoReturn:
@@ -125,7 +121,7 @@ class Session(SessionOperations):
         if self._broken is not None and not self._handover.is_due():
             raise self._broken
 
-    def _run(self, operation: Operation[T]) -> Future[T]:
+    def _run[T](self, operation: Operation[T]) -> Future[T]:
         if required := operation.required_version:
             self._check_version(required=required)
         future: Future[T] = Future()
@@ -220,7 +216,7 @@ def request(number: int, operation: Operation[Any]) -> SessionRequest:
     return SessionRequest(id=number, **fields)
 
 
-def result(operation: Operation[T], answer: SessionResponse) -> T:
+def result[T](operation: Operation[T], answer: SessionResponse) -> T:
     """Returns the result of an operation, or raises its failure."""
     if answer.WhichOneof("result") != "status":
         return operation.decode(getattr(answer, operation.name))

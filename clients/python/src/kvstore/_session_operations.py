@@ -1,12 +1,9 @@
 # Generated from _aio_session_operations.py by clients/python/generate. Do not edit.
 """The operations that `Session` pipelines."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import TypeVar
 
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
@@ -15,14 +12,12 @@ from kvstore._arguments import Ttl
 from kvstore._leases import LeaseInfo
 from kvstore._operations import UNSET, Consistency, Entry, Operation, Unset
 
-T = TypeVar("T")
-
 
 class SessionOperations(ABC):
     """Builds each operation and passes it to the session's stream."""
 
     @abstractmethod
-    def _run(self, operation: Operation[T]) -> Future[T]: ...
+    def _run[T](self, operation: Operation[T]) -> Future[T]: ...
 
     def put(
         self,

@@ -5,12 +5,10 @@ Streams therefore have their own channels, so that unary calls never wait behind
 limited number of streams. gRPC closes the connection of an idle channel, and reopens it on the next use.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from kvstore._fork import FORKS
@@ -20,11 +18,8 @@ from kvstore._security import Security
 #: The lowest stream limit that RFC 9113 recommends, and the default of many proxies.
 STREAMS_PER_CHANNEL = 100
 
-C = TypeVar("C")
-S = TypeVar("S")
 
-
-class Slot(Generic[S]):
+class Slot[S]:
     """Reserves one stream on a channel, until it is released or garbage collected."""
 
     def __init__(self, stub: S, slots: WeakSet[Slot[S]], pool: StreamPool[Any, S], address: tuple[str, bool]) -> None:
@@ -51,13 +46,13 @@ class Slot(Generic[S]):
 
 
 @dataclass
-class _PooledChannel(Generic[C, S]):
+class _PooledChannel[C, S]:
     channel: C
     stub: S
     slots: WeakSet[Slot[S]] = field(default_factory=WeakSet)
 
 
-class StreamPool(Generic[C, S]):
+class StreamPool[C, S]:
     """Assigns each stream to a channel that has capacity for it."""
 
     def __init__(self, connect: Callable[[str, bool], C], stub: Callable[[C], S], security: Security | None) -> None:

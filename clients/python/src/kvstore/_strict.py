@@ -1,7 +1,5 @@
 """Strict reads and writes, which fail instead of changing a value. See `clients/SPECIFICATION.md`."""
 
-from __future__ import annotations
-
 import json
 from decimal import Decimal
 from typing import Any

@@ -4,8 +4,6 @@ Each run of the function records the version of every key it reads and buffers i
 the versions and commits the writes. On a conflict, nothing is written and the function runs again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import random
@@ -13,7 +11,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore import _arguments as arguments
 from kvstore import _deferred as deferred
@@ -31,8 +29,6 @@ WAIT_FIRST_SECONDS, WAIT_MAX_SECONDS = 0.005, 0.5
 DETECTION_TURNS = 4
 
 _REMEDY = "wait for every task or thread that uses the transaction before its function returns"
-
-T = TypeVar("T")
 
 
 class Writes:
@@ -190,7 +186,7 @@ class Transaction(Writes):
                 self._note(key, self._read(key))
             return self._known(key)
 
-    def _run(self, function: Callable[[Transaction], T]) -> T:
+    def _run[T](self, function: Callable[[Transaction], T]) -> T:
         try:
             result = function(self)
         finally:
@@ -215,7 +211,7 @@ class AsyncTransaction(Writes):
                 self._note(key, await self._read(key))
             return self._known(key)
 
-    async def _run(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+    async def _run[T](self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         try:
             body: Any = function(self)
             if not inspect.isawaitable(body):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
@@ -26,7 +26,6 @@ from kvstore.v1.kv_pb2_grpc import KvServiceStub
 if TYPE_CHECKING:
     from kvstore._client import Client
 
-T = TypeVar("T")
 
 #: A gRPC client interceptor.
 Interceptor = grpc.UnaryUnaryClientInterceptor | grpc.UnaryStreamClientInterceptor | grpc.StreamStreamClientInterceptor
@@ -42,7 +41,7 @@ def new_pipelining_stub(channel: grpc.Channel) -> KvServiceStub:
     return Stub(channel, None if is_unary else ThreadPipeline(channel))
 
 
-def retry(client: Client, operation: Operation[T], timeout: float | None, spread: bool) -> T:
+def retry[T](client: Client, operation: Operation[T], timeout: float | None, spread: bool) -> T:
     """Sends a unary call until it succeeds or the retry policy gives up."""
     # Only the version check is so cheap that a slow response suggests a frozen node.
     failover = operation is CLUSTER_VERSION
@@ -127,7 +126,7 @@ def _unary(client: Client, stub: Any, operation: Operation[Any], limit: float) -
     return answer, metadata
 
 
-def items(client: Client, pages: Pages[T], timeout: float) -> Generator[T, None, None]:
+def items[T](client: Client, pages: Pages[T], timeout: float) -> Generator[T]:
     """Yields the items of each page, and fetches pages on demand."""
     while not pages.finished:
         for item in client._run(pages.page(), timeout):
@@ -135,7 +134,7 @@ def items(client: Client, pages: Pages[T], timeout: float) -> Generator[T, None,
             yield item
 
 
-def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry, None, None]:
+def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry]:
     """Yields the entries of a scan, and resumes its stream after a failure."""
     wait = client._timeout if timeout is None else timeout
     attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
@@ -185,13 +184,13 @@ def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry, 
         time.sleep(attempts.wait_after(error, number))
 
 
-def watch(client: Client, watching: Watching) -> Generator[Change, None, None]:
+def watch(client: Client, watching: Watching) -> Generator[Change]:
     """Yields the changes of a watch, and resumes its stream after a failure."""
     green.check_watch()
     if watching.needs_v3:
         try:
             client._check_version(watching.timeout)
-        except (KvError, RuntimeError):
+        except KvError, RuntimeError:
             if client._endpoints.closed:
                 return
             raise
@@ -204,7 +203,7 @@ def watch(client: Client, watching: Watching) -> Generator[Change, None, None]:
                 number, slot = client._stream_slot()
                 watching.endpoint = number
                 call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=client._endpoints.headers)
-            except (RuntimeError, ValueError):
+            except RuntimeError, ValueError:
                 if client._endpoints.closed:
                     return
                 raise

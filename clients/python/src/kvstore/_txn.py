@@ -1,7 +1,5 @@
 """The conditions, operations and results of the server's Txn call."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ This module does no I/O and does not sleep. A stream ends when its node stops or
 stream resumes after the last token, so changes since that token are sent again and must be deduplicated.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -3,8 +3,6 @@
 A deadline would also cancel a long but healthy stream, or one with a slow reader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -4,8 +4,6 @@ A transport error (a connection reset, a proxy, the client's own deadline) has n
 does not reveal whether a write was applied, so the write raises `OutcomeUnknown`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, cast
 

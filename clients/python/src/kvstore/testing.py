@@ -4,8 +4,6 @@
 ...     server.client().put("a", 1)
 """
 
-from __future__ import annotations
-
 import json
 import os
 import selectors
@@ -68,7 +66,7 @@ class Server:
             self.log = Path(ready["log"])
         except TimeoutError:
             raise RuntimeError(f"{program} was not ready within {_START_SECONDS:g} s: {self._stop()}") from None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             message = self._stop()
             if not message or "subcommand" in message:
                 message += f"\n{_REMEDY}"

@@ -4,8 +4,6 @@ pytest loads this plugin in every project of the environment. It is therefore ou
 hooks or options, and imports gRPC only when a test requests a server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 

@@ -12,29 +12,29 @@ REST uses the proto3 JSON mapping: 64-bit integers (`version`) are JSON strings,
 (`raw`) are base64. Unknown fields are rejected.
 """
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.internal.enum_type_wrapper
-import google.protobuf.message
-import google.rpc.status_pb2
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.rpc import status_pb2 as _status_pb2
+import builtins as _builtins
 import sys
-import typing
+import typing as _typing
 
-if sys.version_info >= (3, 10):
-    import typing as typing_extensions
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
 else:
-    import typing_extensions
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+DESCRIPTOR: _descriptor.FileDescriptor
 
 class _Consistency:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ConsistencyEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Consistency.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _ConsistencyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Consistency.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     CONSISTENCY_UNSPECIFIED: _Consistency.ValueType  # 0
     """Same as CONSISTENCY_LINEARIZABLE."""
     CONSISTENCY_LINEARIZABLE: _Consistency.ValueType  # 1
@@ -71,14 +71,14 @@ or Scan. The snapshot is released after the last page, after one minute without 
 after 10 minutes in total. Requesting another page then returns FAILED_PRECONDITION with reason
 SNAPSHOT_GONE, and the read must be restarted.
 """
-global___Consistency = Consistency
+Global___Consistency: _TypeAlias = Consistency  # noqa: Y015
 
 class _EventKind:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _EventKindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_EventKind.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _EventKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EventKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     EVENT_KIND_UNSPECIFIED: _EventKind.ValueType  # 0
     """Never sent."""
     EVENT_KIND_PUT: _EventKind.ValueType  # 1
@@ -107,14 +107,14 @@ EVENT_KIND_UNMATCHED: EventKind.ValueType  # 4
 """A value was stored that fails the watch's `filter`. Only the key and the version are set. A
 cache must drop the key.
 """
-global___EventKind = EventKind
+Global___EventKind: _TypeAlias = EventKind  # noqa: Y015
 
 class _HistoryOperation:
-    ValueType = typing.NewType("ValueType", builtins.int)
-    V: typing_extensions.TypeAlias = ValueType
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
 
-class _HistoryOperationEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_HistoryOperation.ValueType], builtins.type):
-    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+class _HistoryOperationEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HistoryOperation.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
     HISTORY_OPERATION_UNSPECIFIED: _HistoryOperation.ValueType  # 0
     """Not used."""
     HISTORY_OPERATION_EXISTING: _HistoryOperation.ValueType  # 1
@@ -159,466 +159,550 @@ HISTORY_OPERATION_LEASE_END: HistoryOperation.ValueType  # 7
 """The key's lease expired or was revoked."""
 HISTORY_OPERATION_ROLLBACK: HistoryOperation.ValueType  # 8
 """A rollback, which either stored a past value or deleted the key."""
-global___HistoryOperation = HistoryOperation
+Global___HistoryOperation: _TypeAlias = HistoryOperation  # noqa: Y015
 
-@typing.final
-class PutRequest(google.protobuf.message.Message):
+@_typing.final
+class PutRequest(_message.Message):
     """Stores one value."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    IF_VERSION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    KEEP_TTL_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    IF_EXISTS_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    KEEP_TTL_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    IF_EXISTS_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
-    value: builtins.str
+    value: _builtins.str
     """JSON text, stored byte for byte. Invalid JSON returns INVALID_ARGUMENT with reason
     INVALID_JSON.
     """
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """Arbitrary bytes. In REST: base64."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds until the key expires, at least 1. If absent, the key does not expire, and any previous
     TTL is removed.
     """
-    if_version: builtins.int
+    if_version: _builtins.int
     """Write only if the key has this version; 0 means only if the key does not exist. A mismatch
     returns ABORTED with reason VERSION_MISMATCH. If absent, the write is unconditional.
     """
-    request_id: builtins.str
+    request_id: _builtins.str
     """An idempotency key chosen by the client, 1 to 64 bytes. A retry with the same id within 10
     minutes returns the original result without writing again. If absent, every call writes. Use a
     unique id for each write: a shard rejects a different write that reuses an id with
     INVALID_REQUEST_ID.
     """
-    keep_ttl: builtins.bool
+    keep_ttl: _builtins.bool
     """Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason KEY_NOT_FOUND;
     below cluster version 8, it is created without a TTL unless `if_exists` is set. Cannot be
     combined with `ttl` or `lease`. Needs cluster version 3.
     """
-    lease: builtins.int
+    lease: _builtins.int
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
     ended. Cannot be combined with `ttl`. Needs cluster version 3.
     """
-    comment: builtins.str
+    comment: _builtins.str
     """A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
     covers a written key, because the comment would be lost. Needs cluster version 6.
     """
-    if_exists: builtins.bool
+    if_exists: _builtins.bool
     """Write only if the key exists, whatever its version. A missing key returns NOT_FOUND with reason
     KEY_NOT_FOUND. Cannot be combined with `if_version`. Needs cluster version 7.
     """
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        value: builtins.str = ...,
-        raw: builtins.bytes = ...,
-        ttl: builtins.int | None = ...,
-        if_version: builtins.int | None = ...,
-        request_id: builtins.str | None = ...,
-        keep_ttl: builtins.bool = ...,
-        lease: builtins.int | None = ...,
-        comment: builtins.str | None = ...,
-        if_exists: builtins.bool = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        raw: _builtins.bytes = ...,
+        ttl: _builtins.int | None = ...,
+        if_version: _builtins.int | None = ...,
+        request_id: _builtins.str | None = ...,
+        keep_ttl: _builtins.bool = ...,
+        lease: _builtins.int | None = ...,
+        comment: _builtins.str | None = ...,
+        if_exists: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_version", b"if_version", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_exists", b"if_exists", "if_version", b"if_version", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_version", b"if_version", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_exists", b"if_exists", "if_version", b"if_version", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__comment: _TypeAlias = _typing.Literal["comment"]  # noqa: Y015
+    _WhichOneofArgType__comment: _TypeAlias = _typing.Literal["_comment", b"_comment"]  # noqa: Y015
+    _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
+    _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    _WhichOneofReturnType_content: _TypeAlias = _typing.Literal["value", "raw"]  # noqa: Y015
+    _WhichOneofArgType_content: _TypeAlias = _typing.Literal["content", b"content"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__comment) -> _WhichOneofReturnType__comment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_content) -> _WhichOneofReturnType_content | None: ...
 
-global___PutRequest = PutRequest
+Global___PutRequest: _TypeAlias = PutRequest  # noqa: Y015
 
-@typing.final
-class PutResponse(google.protobuf.message.Message):
+@_typing.final
+class PutResponse(_message.Message):
     """The outcome of a Put."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    version: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
     """The key's new version. Versions increase with every write to the key's shard. In REST: a JSON
     string.
     """
     def __init__(
         self,
         *,
-        version: builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PutResponse = PutResponse
+Global___PutResponse: _TypeAlias = PutResponse  # noqa: Y015
 
-@typing.final
-class GetRequest(google.protobuf.message.Message):
+@_typing.final
+class GetRequest(_message.Message):
     """Reads one key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    CONSISTENCY_FIELD_NUMBER: builtins.int
-    POINTER_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    POINTER_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
-    consistency: global___Consistency.ValueType
+    consistency: Global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
-    pointer: builtins.str
+    pointer: _builtins.str
     """Returns only the part of the document at this JSON Pointer (RFC 6901), or NOT_FOUND with reason
     FIELD_NOT_FOUND. Needs cluster version 3.
     """
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        consistency: global___Consistency.ValueType = ...,
-        pointer: builtins.str | None = ...,
+        key: _builtins.str = ...,
+        consistency: Global___Consistency.ValueType = ...,
+        pointer: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_pointer", b"_pointer", "pointer", b"pointer"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_pointer", b"_pointer", "consistency", b"consistency", "key", b"key", "pointer", b"pointer"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_pointer", b"_pointer"]) -> typing.Literal["pointer"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pointer", b"_pointer", "pointer", b"pointer"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pointer", b"_pointer", "consistency", b"consistency", "key", b"key", "pointer", b"pointer"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pointer: _TypeAlias = _typing.Literal["pointer"]  # noqa: Y015
+    _WhichOneofArgType__pointer: _TypeAlias = _typing.Literal["_pointer", b"_pointer"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pointer) -> _WhichOneofReturnType__pointer | None: ...
 
-global___GetRequest = GetRequest
+Global___GetRequest: _TypeAlias = GetRequest  # noqa: Y015
 
-@typing.final
-class GetResponse(google.protobuf.message.Message):
+@_typing.final
+class GetResponse(_message.Message):
     """A stored key and its value."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    value: builtins.str
+    value: _builtins.str
     """JSON text, byte for byte as it was stored."""
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """Arbitrary bytes. In REST: base64."""
-    version: builtins.int
+    version: _builtins.int
     """The version of the write that stored the value. In REST: a JSON string."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds left until the key expires, rounded up. Absent if the key does not expire."""
-    lease: builtins.int
+    lease: _builtins.int
     """The lease to which the key is attached, if any. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        value: builtins.str = ...,
-        raw: builtins.bytes = ...,
-        version: builtins.int = ...,
-        ttl: builtins.int | None = ...,
-        lease: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        raw: _builtins.bytes = ...,
+        version: _builtins.int = ...,
+        ttl: _builtins.int | None = ...,
+        lease: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    _WhichOneofReturnType_content: _TypeAlias = _typing.Literal["value", "raw"]  # noqa: Y015
+    _WhichOneofArgType_content: _TypeAlias = _typing.Literal["content", b"content"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_content) -> _WhichOneofReturnType_content | None: ...
 
-global___GetResponse = GetResponse
+Global___GetResponse: _TypeAlias = GetResponse  # noqa: Y015
 
-@typing.final
-class DeleteRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRequest(_message.Message):
     """Deletes one key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    IF_VERSION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
-    if_version: builtins.int
+    if_version: _builtins.int
     """Delete only if the key has this version. A mismatch returns ABORTED with reason
     VERSION_MISMATCH. 0 requires that the key does not exist, so it deletes nothing. If absent, the
     delete is unconditional.
     """
-    request_id: builtins.str
+    request_id: _builtins.str
     """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
-    comment: builtins.str
+    comment: _builtins.str
     """A comment for the history; see PutRequest."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        if_version: builtins.int | None = ...,
-        request_id: builtins.str | None = ...,
-        comment: builtins.str | None = ...,
+        key: _builtins.str = ...,
+        if_version: _builtins.int | None = ...,
+        request_id: _builtins.str | None = ...,
+        comment: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "key", b"key", "request_id", b"request_id"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "request_id", b"request_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "key", b"key", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__comment: _TypeAlias = _typing.Literal["comment"]  # noqa: Y015
+    _WhichOneofArgType__comment: _TypeAlias = _typing.Literal["_comment", b"_comment"]  # noqa: Y015
+    _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
+    _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__comment) -> _WhichOneofReturnType__comment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
 
-global___DeleteRequest = DeleteRequest
+Global___DeleteRequest: _TypeAlias = DeleteRequest  # noqa: Y015
 
-@typing.final
-class DeleteResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteResponse(_message.Message):
     """The outcome of a Delete."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELETED_FIELD_NUMBER: builtins.int
-    deleted: builtins.bool
+    DELETED_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
     """Whether the key existed."""
     def __init__(
         self,
         *,
-        deleted: builtins.bool = ...,
+        deleted: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteResponse = DeleteResponse
+Global___DeleteResponse: _TypeAlias = DeleteResponse  # noqa: Y015
 
-@typing.final
-class TouchRequest(google.protobuf.message.Message):
+@_typing.final
+class TouchRequest(_message.Message):
     """Sets or removes a key's TTL."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    IF_VERSION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds until the key expires, at least 1. If absent, the key no longer expires."""
-    if_version: builtins.int
+    if_version: _builtins.int
     """Write only if the key has this version; see PutRequest."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        ttl: builtins.int | None = ...,
-        if_version: builtins.int | None = ...,
-        request_id: builtins.str | None = ...,
+        key: _builtins.str = ...,
+        ttl: _builtins.int | None = ...,
+        if_version: _builtins.int | None = ...,
+        request_id: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "if_version", b"if_version", "request_id", b"request_id", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "if_version", b"if_version", "key", b"key", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "if_version", b"if_version", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "_ttl", b"_ttl", "if_version", b"if_version", "key", b"key", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
+    _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
 
-global___TouchRequest = TouchRequest
+Global___TouchRequest: _TypeAlias = TouchRequest  # noqa: Y015
 
-@typing.final
-class TouchResponse(google.protobuf.message.Message):
+@_typing.final
+class TouchResponse(_message.Message):
     """The outcome of a Touch."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    version: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
     """The key's unchanged version. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        version: builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TouchResponse = TouchResponse
+Global___TouchResponse: _TypeAlias = TouchResponse  # noqa: Y015
 
-@typing.final
-class PatchRequest(google.protobuf.message.Message):
+@_typing.final
+class PatchRequest(_message.Message):
     """Changes part of a JSON document."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    MERGE_FIELD_NUMBER: builtins.int
-    JSON_PATCH_FIELD_NUMBER: builtins.int
-    IF_VERSION_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    CREATE_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    MERGE_FIELD_NUMBER: _builtins.int
+    JSON_PATCH_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    CREATE_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    merge: builtins.str
+    merge: _builtins.str
     """A JSON Merge Patch (RFC 7396), as JSON text."""
-    json_patch: builtins.str
+    json_patch: _builtins.str
     """A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text."""
-    if_version: builtins.int
+    if_version: _builtins.int
     """Write only if the key has this version; see PutRequest."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
-    create: builtins.bool
+    create: _builtins.bool
     """Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND."""
-    comment: builtins.str
+    comment: _builtins.str
     """A comment for the history; see PutRequest."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        merge: builtins.str = ...,
-        json_patch: builtins.str = ...,
-        if_version: builtins.int | None = ...,
-        request_id: builtins.str | None = ...,
-        create: builtins.bool = ...,
-        comment: builtins.str | None = ...,
+        key: _builtins.str = ...,
+        merge: _builtins.str = ...,
+        json_patch: _builtins.str = ...,
+        if_version: _builtins.int | None = ...,
+        request_id: _builtins.str | None = ...,
+        create: _builtins.bool = ...,
+        comment: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "json_patch", b"json_patch", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "create", b"create", "if_version", b"if_version", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["patch", b"patch"]) -> typing.Literal["merge", "json_patch"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "json_patch", b"json_patch", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "create", b"create", "if_version", b"if_version", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__comment: _TypeAlias = _typing.Literal["comment"]  # noqa: Y015
+    _WhichOneofArgType__comment: _TypeAlias = _typing.Literal["_comment", b"_comment"]  # noqa: Y015
+    _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
+    _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    _WhichOneofReturnType_patch: _TypeAlias = _typing.Literal["merge", "json_patch"]  # noqa: Y015
+    _WhichOneofArgType_patch: _TypeAlias = _typing.Literal["patch", b"patch"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__comment) -> _WhichOneofReturnType__comment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_patch) -> _WhichOneofReturnType_patch | None: ...
 
-global___PatchRequest = PatchRequest
+Global___PatchRequest: _TypeAlias = PatchRequest  # noqa: Y015
 
-@typing.final
-class PatchResponse(google.protobuf.message.Message):
+@_typing.final
+class PatchResponse(_message.Message):
     """The outcome of a Patch."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    version: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
     """The key's new version. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        version: builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PatchResponse = PatchResponse
+Global___PatchResponse: _TypeAlias = PatchResponse  # noqa: Y015
 
-@typing.final
-class BatchPutRequest(google.protobuf.message.Message):
+@_typing.final
+class BatchPutRequest(_message.Message):
     """Stores multiple JSON values."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class EntriesEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class EntriesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    ENTRIES_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    PER_SHARD_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    ttl: builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    PER_SHARD_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    ttl: _builtins.int
     """Seconds until these keys expire, at least 1. If absent, the keys do not expire."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """An idempotency key for the whole batch; see PutRequest. If absent, retries are not
     deduplicated.
     """
-    per_shard: builtins.bool
+    per_shard: _builtins.bool
     """Makes the batch atomic per shard only, which halves its cost in a multi-shard cluster and suits
     bulk loading. If only some shards succeed, the call fails with OUTCOME_UNKNOWN, reports which
     keys were not stored, and can be retried. During an upgrade, all batches behave this way until
     every node supports transactions.
     """
-    comment: builtins.str
+    comment: _builtins.str
     """A comment for the history; see PutRequest."""
-    @property
-    def entries(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def entries(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """A map from key to JSON text. By default, at most 10,000 entries and 8 MiB of keys and values."""
 
     def __init__(
         self,
         *,
-        entries: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
-        ttl: builtins.int | None = ...,
-        request_id: builtins.str | None = ...,
-        per_shard: builtins.bool = ...,
-        comment: builtins.str | None = ...,
+        entries: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        ttl: _builtins.int | None = ...,
+        request_id: _builtins.str | None = ...,
+        per_shard: _builtins.bool = ...,
+        comment: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "request_id", b"request_id", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "entries", b"entries", "per_shard", b"per_shard", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "entries", b"entries", "per_shard", b"per_shard", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__comment: _TypeAlias = _typing.Literal["comment"]  # noqa: Y015
+    _WhichOneofArgType__comment: _TypeAlias = _typing.Literal["_comment", b"_comment"]  # noqa: Y015
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__comment) -> _WhichOneofReturnType__comment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
 
-global___BatchPutRequest = BatchPutRequest
+Global___BatchPutRequest: _TypeAlias = BatchPutRequest  # noqa: Y015
 
-@typing.final
-class BatchPutResponse(google.protobuf.message.Message):
+@_typing.final
+class BatchPutResponse(_message.Message):
     """The outcome of a BatchPut."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    COUNT_FIELD_NUMBER: builtins.int
-    count: builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
     """The number of entries stored."""
     def __init__(
         self,
         *,
-        count: builtins.int = ...,
+        count: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["count", b"count"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BatchPutResponse = BatchPutResponse
+Global___BatchPutResponse: _TypeAlias = BatchPutResponse  # noqa: Y015
 
-@typing.final
-class BatchGetRequest(google.protobuf.message.Message):
+@_typing.final
+class BatchGetRequest(_message.Message):
     """Reads multiple keys."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    CONSISTENCY_FIELD_NUMBER: builtins.int
-    consistency: global___Consistency.ValueType
+    KEYS_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    consistency: Global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The keys, at most 10,000 by default. The response has the same size limit as a Range page;
         exceeding it fails with LIMIT_EXCEEDED.
         """
@@ -626,700 +710,789 @@ class BatchGetRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        keys: collections.abc.Iterable[builtins.str] | None = ...,
-        consistency: global___Consistency.ValueType = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        consistency: Global___Consistency.ValueType = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["consistency", b"consistency", "keys", b"keys"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BatchGetRequest = BatchGetRequest
+Global___BatchGetRequest: _TypeAlias = BatchGetRequest  # noqa: Y015
 
-@typing.final
-class BatchGetResponse(google.protobuf.message.Message):
+@_typing.final
+class BatchGetResponse(_message.Message):
     """The keys that were found."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ITEMS_FIELD_NUMBER: builtins.int
-    @property
-    def items(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Item]:
+    ITEMS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Item]:
         """The items, in request order. Missing keys are omitted."""
 
     def __init__(
         self,
         *,
-        items: collections.abc.Iterable[global___Item] | None = ...,
+        items: _abc.Iterable[Global___Item] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["items", b"items"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BatchGetResponse = BatchGetResponse
+Global___BatchGetResponse: _TypeAlias = BatchGetResponse  # noqa: Y015
 
-@typing.final
-class TxnRequest(google.protobuf.message.Message):
+@_typing.final
+class TxnRequest(_message.Message):
     """A transaction. By default, its three lists together may hold at most 10,000 entries and 8 MiB of
     keys and values.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CONDITIONS_FIELD_NUMBER: builtins.int
-    OPERATIONS_FIELD_NUMBER: builtins.int
-    OTHERWISE_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    request_id: builtins.str
+    CONDITIONS_FIELD_NUMBER: _builtins.int
+    OPERATIONS_FIELD_NUMBER: _builtins.int
+    OTHERWISE_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
     """An idempotency key for the whole transaction; see PutRequest. A retry does not write again, but
     its get operations read the current values. If absent, retries are not deduplicated.
     """
-    comment: builtins.str
+    comment: _builtins.str
     """A comment for the history; see PutRequest."""
-    @property
-    def conditions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Condition]:
+    @_builtins.property
+    def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Condition]:
         """The conditions that must all hold for `operations` to run. An empty list always holds."""
 
-    @property
-    def operations(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Operation]:
+    @_builtins.property
+    def operations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Operation]:
         """Executed if all conditions hold. Each list may write a key at most once."""
 
-    @property
-    def otherwise(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Operation]:
+    @_builtins.property
+    def otherwise(self) -> _containers.RepeatedCompositeFieldContainer[Global___Operation]:
         """Executed if any condition fails."""
 
     def __init__(
         self,
         *,
-        conditions: collections.abc.Iterable[global___Condition] | None = ...,
-        operations: collections.abc.Iterable[global___Operation] | None = ...,
-        otherwise: collections.abc.Iterable[global___Operation] | None = ...,
-        request_id: builtins.str | None = ...,
-        comment: builtins.str | None = ...,
+        conditions: _abc.Iterable[Global___Condition] | None = ...,
+        operations: _abc.Iterable[Global___Operation] | None = ...,
+        otherwise: _abc.Iterable[Global___Operation] | None = ...,
+        request_id: _builtins.str | None = ...,
+        comment: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "conditions", b"conditions", "operations", b"operations", "otherwise", b"otherwise", "request_id", b"request_id"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "conditions", b"conditions", "operations", b"operations", "otherwise", b"otherwise", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__comment: _TypeAlias = _typing.Literal["comment"]  # noqa: Y015
+    _WhichOneofArgType__comment: _TypeAlias = _typing.Literal["_comment", b"_comment"]  # noqa: Y015
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__comment) -> _WhichOneofReturnType__comment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
 
-global___TxnRequest = TxnRequest
+Global___TxnRequest: _TypeAlias = TxnRequest  # noqa: Y015
 
-@typing.final
-class Condition(google.protobuf.message.Message):
+@_typing.final
+class Condition(_message.Message):
     """A condition on one key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    EXISTS_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    FIELD_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    EXISTS_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    FIELD_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    version: builtins.int
+    version: _builtins.int
     """The key has this version; 0 means that the key does not exist."""
-    exists: builtins.bool
+    exists: _builtins.bool
     """The key exists (true) or does not exist (false)."""
-    value: builtins.str
+    value: _builtins.str
     """The key holds this JSON text, byte for byte."""
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """The key holds these bytes. In REST: base64."""
-    lease: builtins.int
+    lease: _builtins.int
     """The key exists and is attached to this lease. Needs cluster version 3."""
-    @property
-    def field(self) -> global___FieldTest:
+    @_builtins.property
+    def field(self) -> Global___FieldTest:
         """The key's document passes this test. Needs cluster version 3."""
 
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        version: builtins.int = ...,
-        exists: builtins.bool = ...,
-        value: builtins.str = ...,
-        raw: builtins.bytes = ...,
-        field: global___FieldTest | None = ...,
-        lease: builtins.int = ...,
+        key: _builtins.str = ...,
+        version: _builtins.int = ...,
+        exists: _builtins.bool = ...,
+        value: _builtins.str = ...,
+        raw: _builtins.bytes = ...,
+        field: Global___FieldTest | None = ...,
+        lease: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["exists", b"exists", "field", b"field", "lease", b"lease", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["exists", b"exists", "field", b"field", "key", b"key", "lease", b"lease", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["version", "exists", "value", "raw", "field", "lease"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["exists", b"exists", "field", b"field", "lease", b"lease", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exists", b"exists", "field", b"field", "key", b"key", "lease", b"lease", "raw", b"raw", "test", b"test", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_test: _TypeAlias = _typing.Literal["version", "exists", "value", "raw", "field", "lease"]  # noqa: Y015
+    _WhichOneofArgType_test: _TypeAlias = _typing.Literal["test", b"test"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_test) -> _WhichOneofReturnType_test | None: ...
 
-global___Condition = Condition
+Global___Condition: _TypeAlias = Condition  # noqa: Y015
 
-@typing.final
-class FieldTest(google.protobuf.message.Message):
+@_typing.final
+class FieldTest(_message.Message):
     """A test of one part of a JSON document. Operands are JSON text. Numbers compare exactly as
     decimals, and strings by code point. Only two numbers or two strings have an order. A missing
     part, a missing key and a raw value fail every test except `exists: false`.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POINTER_FIELD_NUMBER: builtins.int
-    EXISTS_FIELD_NUMBER: builtins.int
-    EQUAL_FIELD_NUMBER: builtins.int
-    NOT_EQUAL_FIELD_NUMBER: builtins.int
-    LESS_FIELD_NUMBER: builtins.int
-    LESS_OR_EQUAL_FIELD_NUMBER: builtins.int
-    GREATER_FIELD_NUMBER: builtins.int
-    GREATER_OR_EQUAL_FIELD_NUMBER: builtins.int
-    pointer: builtins.str
+    POINTER_FIELD_NUMBER: _builtins.int
+    EXISTS_FIELD_NUMBER: _builtins.int
+    EQUAL_FIELD_NUMBER: _builtins.int
+    NOT_EQUAL_FIELD_NUMBER: _builtins.int
+    LESS_FIELD_NUMBER: _builtins.int
+    LESS_OR_EQUAL_FIELD_NUMBER: _builtins.int
+    GREATER_FIELD_NUMBER: _builtins.int
+    GREATER_OR_EQUAL_FIELD_NUMBER: _builtins.int
+    pointer: _builtins.str
     """The part, as a JSON Pointer (RFC 6901) such as `/address/city`. Empty for the whole document."""
-    exists: builtins.bool
+    exists: _builtins.bool
     """The part exists (true) or does not exist (false)."""
-    equal: builtins.str
+    equal: _builtins.str
     """The part equals this value."""
-    not_equal: builtins.str
+    not_equal: _builtins.str
     """The part exists and differs from this value."""
-    less: builtins.str
+    less: _builtins.str
     """The part is less than this value."""
-    less_or_equal: builtins.str
+    less_or_equal: _builtins.str
     """The part is at most this value."""
-    greater: builtins.str
+    greater: _builtins.str
     """The part is greater than this value."""
-    greater_or_equal: builtins.str
+    greater_or_equal: _builtins.str
     """The part is at least this value."""
     def __init__(
         self,
         *,
-        pointer: builtins.str = ...,
-        exists: builtins.bool = ...,
-        equal: builtins.str = ...,
-        not_equal: builtins.str = ...,
-        less: builtins.str = ...,
-        less_or_equal: builtins.str = ...,
-        greater: builtins.str = ...,
-        greater_or_equal: builtins.str = ...,
+        pointer: _builtins.str = ...,
+        exists: _builtins.bool = ...,
+        equal: _builtins.str = ...,
+        not_equal: _builtins.str = ...,
+        less: _builtins.str = ...,
+        less_or_equal: _builtins.str = ...,
+        greater: _builtins.str = ...,
+        greater_or_equal: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["equal", b"equal", "exists", b"exists", "greater", b"greater", "greater_or_equal", b"greater_or_equal", "less", b"less", "less_or_equal", b"less_or_equal", "not_equal", b"not_equal", "test", b"test"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["equal", b"equal", "exists", b"exists", "greater", b"greater", "greater_or_equal", b"greater_or_equal", "less", b"less", "less_or_equal", b"less_or_equal", "not_equal", b"not_equal", "pointer", b"pointer", "test", b"test"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["exists", "equal", "not_equal", "less", "less_or_equal", "greater", "greater_or_equal"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["equal", b"equal", "exists", b"exists", "greater", b"greater", "greater_or_equal", b"greater_or_equal", "less", b"less", "less_or_equal", b"less_or_equal", "not_equal", b"not_equal", "test", b"test"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["equal", b"equal", "exists", b"exists", "greater", b"greater", "greater_or_equal", b"greater_or_equal", "less", b"less", "less_or_equal", b"less_or_equal", "not_equal", b"not_equal", "pointer", b"pointer", "test", b"test"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_test: _TypeAlias = _typing.Literal["exists", "equal", "not_equal", "less", "less_or_equal", "greater", "greater_or_equal"]  # noqa: Y015
+    _WhichOneofArgType_test: _TypeAlias = _typing.Literal["test", b"test"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_test) -> _WhichOneofReturnType_test | None: ...
 
-global___FieldTest = FieldTest
+Global___FieldTest: _TypeAlias = FieldTest  # noqa: Y015
 
-@typing.final
-class Operation(google.protobuf.message.Message):
+@_typing.final
+class Operation(_message.Message):
     """An operation on one key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PUT_FIELD_NUMBER: builtins.int
-    DELETE_FIELD_NUMBER: builtins.int
-    GET_FIELD_NUMBER: builtins.int
-    ADD_FIELD_NUMBER: builtins.int
-    PATCH_FIELD_NUMBER: builtins.int
-    TOUCH_FIELD_NUMBER: builtins.int
-    @property
-    def put(self) -> global___PutOperation:
+    PUT_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    ADD_FIELD_NUMBER: _builtins.int
+    PATCH_FIELD_NUMBER: _builtins.int
+    TOUCH_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def put(self) -> Global___PutOperation:
         """Stores a value."""
 
-    @property
-    def delete(self) -> global___DeleteOperation:
+    @_builtins.property
+    def delete(self) -> Global___DeleteOperation:
         """Deletes a key."""
 
-    @property
-    def get(self) -> global___GetOperation:
+    @_builtins.property
+    def get(self) -> Global___GetOperation:
         """Reads a key as it was before the transaction."""
 
-    @property
-    def add(self) -> global___AddOperation:
+    @_builtins.property
+    def add(self) -> Global___AddOperation:
         """Adds to an integer value."""
 
-    @property
-    def patch(self) -> global___PatchOperation:
+    @_builtins.property
+    def patch(self) -> Global___PatchOperation:
         """Changes part of a document. Needs cluster version 3."""
 
-    @property
-    def touch(self) -> global___TouchOperation:
+    @_builtins.property
+    def touch(self) -> Global___TouchOperation:
         """Sets or removes a key's TTL. Needs cluster version 3."""
 
     def __init__(
         self,
         *,
-        put: global___PutOperation | None = ...,
-        delete: global___DeleteOperation | None = ...,
-        get: global___GetOperation | None = ...,
-        add: global___AddOperation | None = ...,
-        patch: global___PatchOperation | None = ...,
-        touch: global___TouchOperation | None = ...,
+        put: Global___PutOperation | None = ...,
+        delete: Global___DeleteOperation | None = ...,
+        get: Global___GetOperation | None = ...,
+        add: Global___AddOperation | None = ...,
+        patch: Global___PatchOperation | None = ...,
+        touch: Global___TouchOperation | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["put", "delete", "get", "add", "patch", "touch"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["put", "delete", "get", "add", "patch", "touch"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
-global___Operation = Operation
+Global___Operation: _TypeAlias = Operation  # noqa: Y015
 
-@typing.final
-class PutOperation(google.protobuf.message.Message):
+@_typing.final
+class PutOperation(_message.Message):
     """Stores a value under a key, replacing any existing value and its TTL."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    KEEP_TTL_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    KEEP_TTL_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    value: builtins.str
+    value: _builtins.str
     """JSON text, stored byte for byte."""
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """Arbitrary bytes. In REST: base64."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds until the key expires, at least 1. If absent, the key does not expire."""
-    keep_ttl: builtins.bool
+    keep_ttl: _builtins.bool
     """Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire transaction
     with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
     """
-    lease: builtins.int
+    lease: _builtins.int
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
     ended. Cannot be combined with `ttl`. Needs cluster version 3.
     """
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        value: builtins.str = ...,
-        raw: builtins.bytes = ...,
-        ttl: builtins.int | None = ...,
-        keep_ttl: builtins.bool = ...,
-        lease: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        raw: _builtins.bytes = ...,
+        ttl: _builtins.int | None = ...,
+        keep_ttl: _builtins.bool = ...,
+        lease: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    _WhichOneofReturnType_content: _TypeAlias = _typing.Literal["value", "raw"]  # noqa: Y015
+    _WhichOneofArgType_content: _TypeAlias = _typing.Literal["content", b"content"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_content) -> _WhichOneofReturnType_content | None: ...
 
-global___PutOperation = PutOperation
+Global___PutOperation: _TypeAlias = PutOperation  # noqa: Y015
 
-@typing.final
-class DeleteOperation(google.protobuf.message.Message):
+@_typing.final
+class DeleteOperation(_message.Message):
     """Deletes one key. A missing key is not an error."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
+        key: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteOperation = DeleteOperation
+Global___DeleteOperation: _TypeAlias = DeleteOperation  # noqa: Y015
 
-@typing.final
-class GetOperation(google.protobuf.message.Message):
+@_typing.final
+class GetOperation(_message.Message):
     """Reads one key. A missing key is not an error."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
+        key: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetOperation = GetOperation
+Global___GetOperation: _TypeAlias = GetOperation  # noqa: Y015
 
-@typing.final
-class AddOperation(google.protobuf.message.Message):
+@_typing.final
+class AddOperation(_message.Message):
     """Adds to a value that is a 64-bit JSON integer. A missing key counts as 0, and an existing key
     keeps its TTL. If the value is not an integer or the sum overflows, the whole transaction fails
     with INVALID_ARGUMENT and reason INVALID_VALUE.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    BY_FIELD_NUMBER: builtins.int
-    POINTER_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    POINTER_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    by: builtins.int
+    by: _builtins.int
     """The number to add. In REST: a number or a JSON string."""
-    pointer: builtins.str
+    pointer: _builtins.str
     """Adds to the integer at this JSON Pointer. A missing key counts as `{}` and a missing object
     member as 0, but the member's parent must exist. Needs cluster version 3.
     """
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds until the key expires, at least 1. Applies only if this operation creates the key.
     Needs cluster version 3.
     """
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        by: builtins.int = ...,
-        pointer: builtins.str | None = ...,
-        ttl: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        by: _builtins.int = ...,
+        pointer: _builtins.str | None = ...,
+        ttl: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_pointer", b"_pointer", "_ttl", b"_ttl", "pointer", b"pointer", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_pointer", b"_pointer", "_ttl", b"_ttl", "by", b"by", "key", b"key", "pointer", b"pointer", "ttl", b"ttl"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_pointer", b"_pointer"]) -> typing.Literal["pointer"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_pointer", b"_pointer", "_ttl", b"_ttl", "pointer", b"pointer", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_pointer", b"_pointer", "_ttl", b"_ttl", "by", b"by", "key", b"key", "pointer", b"pointer", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__pointer: _TypeAlias = _typing.Literal["pointer"]  # noqa: Y015
+    _WhichOneofArgType__pointer: _TypeAlias = _typing.Literal["_pointer", b"_pointer"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pointer) -> _WhichOneofReturnType__pointer | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
 
-global___AddOperation = AddOperation
+Global___AddOperation: _TypeAlias = AddOperation  # noqa: Y015
 
-@typing.final
-class PatchOperation(google.protobuf.message.Message):
+@_typing.final
+class PatchOperation(_message.Message):
     """Changes part of a JSON document. If the patch does not apply, the whole transaction fails."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    MERGE_FIELD_NUMBER: builtins.int
-    JSON_PATCH_FIELD_NUMBER: builtins.int
-    CREATE_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    MERGE_FIELD_NUMBER: _builtins.int
+    JSON_PATCH_FIELD_NUMBER: _builtins.int
+    CREATE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    merge: builtins.str
+    merge: _builtins.str
     """A JSON Merge Patch (RFC 7396), as JSON text."""
-    json_patch: builtins.str
+    json_patch: _builtins.str
     """A JSON Patch (RFC 6902) of at most 1,000 operations, as JSON text."""
-    create: builtins.bool
+    create: _builtins.bool
     """Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        merge: builtins.str = ...,
-        json_patch: builtins.str = ...,
-        create: builtins.bool = ...,
+        key: _builtins.str = ...,
+        merge: _builtins.str = ...,
+        json_patch: _builtins.str = ...,
+        create: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["json_patch", b"json_patch", "merge", b"merge", "patch", b"patch"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["create", b"create", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["patch", b"patch"]) -> typing.Literal["merge", "json_patch"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["json_patch", b"json_patch", "merge", b"merge", "patch", b"patch"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_patch: _TypeAlias = _typing.Literal["merge", "json_patch"]  # noqa: Y015
+    _WhichOneofArgType_patch: _TypeAlias = _typing.Literal["patch", b"patch"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_patch) -> _WhichOneofReturnType_patch | None: ...
 
-global___PatchOperation = PatchOperation
+Global___PatchOperation: _TypeAlias = PatchOperation  # noqa: Y015
 
-@typing.final
-class TouchOperation(google.protobuf.message.Message):
+@_typing.final
+class TouchOperation(_message.Message):
     """Sets or removes a key's TTL. If the key is missing, the whole transaction fails with
     KEY_NOT_FOUND.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds until the key expires, at least 1. If absent, the key no longer expires."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        ttl: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        ttl: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_ttl", b"_ttl", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_ttl", b"_ttl", "key", b"key", "ttl", b"ttl"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ttl", b"_ttl", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl", b"_ttl", "key", b"key", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
 
-global___TouchOperation = TouchOperation
+Global___TouchOperation: _TypeAlias = TouchOperation  # noqa: Y015
 
-@typing.final
-class TxnResponse(google.protobuf.message.Message):
+@_typing.final
+class TxnResponse(_message.Message):
     """The outcome of a transaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUCCEEDED_FIELD_NUMBER: builtins.int
-    FAILED_CONDITIONS_FIELD_NUMBER: builtins.int
-    RESULTS_FIELD_NUMBER: builtins.int
-    succeeded: builtins.bool
+    SUCCEEDED_FIELD_NUMBER: _builtins.int
+    FAILED_CONDITIONS_FIELD_NUMBER: _builtins.int
+    RESULTS_FIELD_NUMBER: _builtins.int
+    succeeded: _builtins.bool
     """True if all conditions held and `operations` ran; false if `otherwise` ran."""
-    @property
-    def failed_conditions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def failed_conditions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The zero-based indexes of the conditions that failed."""
 
-    @property
-    def results(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OperationResult]:
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___OperationResult]:
         """One result for each executed operation, in the same order."""
 
     def __init__(
         self,
         *,
-        succeeded: builtins.bool = ...,
-        failed_conditions: collections.abc.Iterable[builtins.int] | None = ...,
-        results: collections.abc.Iterable[global___OperationResult] | None = ...,
+        succeeded: _builtins.bool = ...,
+        failed_conditions: _abc.Iterable[_builtins.int] | None = ...,
+        results: _abc.Iterable[Global___OperationResult] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["failed_conditions", b"failed_conditions", "results", b"results", "succeeded", b"succeeded"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed_conditions", b"failed_conditions", "results", b"results", "succeeded", b"succeeded"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TxnResponse = TxnResponse
+Global___TxnResponse: _TypeAlias = TxnResponse  # noqa: Y015
 
-@typing.final
-class OperationResult(google.protobuf.message.Message):
+@_typing.final
+class OperationResult(_message.Message):
     """The result of one operation in a transaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PUT_FIELD_NUMBER: builtins.int
-    DELETE_FIELD_NUMBER: builtins.int
-    GET_FIELD_NUMBER: builtins.int
-    ADD_FIELD_NUMBER: builtins.int
-    PATCH_FIELD_NUMBER: builtins.int
-    TOUCH_FIELD_NUMBER: builtins.int
-    @property
-    def put(self) -> global___PutResponse:
+    PUT_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    ADD_FIELD_NUMBER: _builtins.int
+    PATCH_FIELD_NUMBER: _builtins.int
+    TOUCH_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def put(self) -> Global___PutResponse:
         """The result of a put."""
 
-    @property
-    def delete(self) -> global___DeleteResponse:
+    @_builtins.property
+    def delete(self) -> Global___DeleteResponse:
         """The result of a delete."""
 
-    @property
-    def get(self) -> global___GetResult:
+    @_builtins.property
+    def get(self) -> Global___GetResult:
         """The result of a get."""
 
-    @property
-    def add(self) -> global___AddResult:
+    @_builtins.property
+    def add(self) -> Global___AddResult:
         """The result of an add."""
 
-    @property
-    def patch(self) -> global___PatchResponse:
+    @_builtins.property
+    def patch(self) -> Global___PatchResponse:
         """The result of a patch."""
 
-    @property
-    def touch(self) -> global___TouchResponse:
+    @_builtins.property
+    def touch(self) -> Global___TouchResponse:
         """The result of a touch."""
 
     def __init__(
         self,
         *,
-        put: global___PutResponse | None = ...,
-        delete: global___DeleteResponse | None = ...,
-        get: global___GetResult | None = ...,
-        add: global___AddResult | None = ...,
-        patch: global___PatchResponse | None = ...,
-        touch: global___TouchResponse | None = ...,
+        put: Global___PutResponse | None = ...,
+        delete: Global___DeleteResponse | None = ...,
+        get: Global___GetResult | None = ...,
+        add: Global___AddResult | None = ...,
+        patch: Global___PatchResponse | None = ...,
+        touch: Global___TouchResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["put", "delete", "get", "add", "patch", "touch"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["put", "delete", "get", "add", "patch", "touch"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
-global___OperationResult = OperationResult
+Global___OperationResult: _TypeAlias = OperationResult  # noqa: Y015
 
-@typing.final
-class GetResult(google.protobuf.message.Message):
+@_typing.final
+class GetResult(_message.Message):
     """The result of a GetOperation."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ITEM_FIELD_NUMBER: builtins.int
-    @property
-    def item(self) -> global___Item:
+    ITEM_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def item(self) -> Global___Item:
         """The key and its value before the transaction. Absent if the key did not exist."""
 
     def __init__(
         self,
         *,
-        item: global___Item | None = ...,
+        item: Global___Item | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["item", b"item"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["item", b"item"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetResult = GetResult
+Global___GetResult: _TypeAlias = GetResult  # noqa: Y015
 
-@typing.final
-class AddResult(google.protobuf.message.Message):
+@_typing.final
+class AddResult(_message.Message):
     """The result of an AddOperation."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUM_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    sum: builtins.int
+    SUM_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    sum: _builtins.int
     """The sum. In REST: a JSON string."""
-    version: builtins.int
+    version: _builtins.int
     """The key's new version. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        sum: builtins.int = ...,
-        version: builtins.int = ...,
+        sum: _builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["sum", b"sum", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["sum", b"sum", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddResult = AddResult
+Global___AddResult: _TypeAlias = AddResult  # noqa: Y015
 
-@typing.final
-class DeleteRangeRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRangeRequest(_message.Message):
     """Selects the keys to delete. A request needs `prefix`, or both `start_key` and `end_key`, or `all`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    ALL_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    ALL_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The start of the range, inclusive. If empty, the range has no lower bound."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
     upper bound.
     """
-    prefix: builtins.str
+    prefix: _builtins.str
     """Restricts the range to keys with this prefix. If absent or empty, only the bounds apply. The
     bounds are whole keys, and one that does not start with the prefix returns INVALID_ARGUMENT with
     reason INVALID_RANGE.
     """
-    all: builtins.bool
+    all: _builtins.bool
     """Allows a range without a prefix to extend to the first or the last key of the store, which an
     empty variable in a script must not cause. The bounds that are set still apply, so `all` alone
     deletes every key, and `all` with `start_key` deletes every key from there.
     """
-    comment: builtins.str
+    comment: _builtins.str
     """A comment for the history; see PutRequest."""
     def __init__(
         self,
         *,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        prefix: builtins.str | None = ...,
-        all: builtins.bool = ...,
-        comment: builtins.str | None = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        all: _builtins.bool = ...,
+        comment: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_prefix", b"_prefix", "comment", b"comment", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_prefix", b"_prefix", "all", b"all", "comment", b"comment", "end_key", b"end_key", "prefix", b"prefix", "start_key", b"start_key"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_prefix", b"_prefix", "comment", b"comment", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_prefix", b"_prefix", "all", b"all", "comment", b"comment", "end_key", b"end_key", "prefix", b"prefix", "start_key", b"start_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__comment: _TypeAlias = _typing.Literal["comment"]  # noqa: Y015
+    _WhichOneofArgType__comment: _TypeAlias = _typing.Literal["_comment", b"_comment"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__comment) -> _WhichOneofReturnType__comment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___DeleteRangeRequest = DeleteRangeRequest
+Global___DeleteRangeRequest: _TypeAlias = DeleteRangeRequest  # noqa: Y015
 
-@typing.final
-class DeleteRangeResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteRangeResponse(_message.Message):
     """The outcome of a DeleteRange."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELETED_FIELD_NUMBER: builtins.int
-    deleted: builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.int
     """The number of keys that this call deleted. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        deleted: builtins.int = ...,
+        deleted: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRangeResponse = DeleteRangeResponse
+Global___DeleteRangeResponse: _TypeAlias = DeleteRangeResponse  # noqa: Y015
 
-@typing.final
-class Item(google.protobuf.message.Message):
+@_typing.final
+class Item(_message.Message):
     """One key with its value."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    value: builtins.str
+    value: _builtins.str
     """JSON text, byte for byte as it was stored."""
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """Arbitrary bytes. In REST: base64."""
-    version: builtins.int
+    version: _builtins.int
     """The version of the write that stored the value. In REST: a JSON string."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds left until the key expires, rounded up. Absent if the key does not expire."""
-    lease: builtins.int
+    lease: _builtins.int
     """The lease to which the key is attached, if any. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        value: builtins.str = ...,
-        raw: builtins.bytes = ...,
-        version: builtins.int = ...,
-        ttl: builtins.int | None = ...,
-        lease: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        raw: _builtins.bytes = ...,
+        version: _builtins.int = ...,
+        ttl: _builtins.int | None = ...,
+        lease: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    _WhichOneofReturnType_content: _TypeAlias = _typing.Literal["value", "raw"]  # noqa: Y015
+    _WhichOneofArgType_content: _TypeAlias = _typing.Literal["content", b"content"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_content) -> _WhichOneofReturnType_content | None: ...
 
-global___Item = Item
+Global___Item: _TypeAlias = Item  # noqa: Y015
 
-@typing.final
-class RangeRequest(google.protobuf.message.Message):
+@_typing.final
+class RangeRequest(_message.Message):
     """Requests one page of a range."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    REVERSE_FIELD_NUMBER: builtins.int
-    KEYS_ONLY_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    CONSISTENCY_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    REVERSE_FIELD_NUMBER: _builtins.int
+    KEYS_ONLY_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The start of the range, inclusive. If empty, the range has no lower bound."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
     upper bound.
     """
-    prefix: builtins.str
+    prefix: _builtins.str
     """Restricts the range to keys with this prefix. If absent or empty, only the bounds apply."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of items in the page, from 1 to 10,000 by default. Defaults to 1,000. A page
     may hold fewer items because of its size limit (4 MiB by default).
     """
-    reverse: builtins.bool
+    reverse: _builtins.bool
     """Return keys in descending order. Defaults to false."""
-    keys_only: builtins.bool
+    keys_only: _builtins.bool
     """Omit the values. Defaults to false."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page; the other fields must stay the same. Empty for the
     first page.
     """
-    consistency: global___Consistency.ValueType
+    consistency: Global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """Lists one folder level: keys that contain this text after `prefix` are reported in `prefixes`
     instead of `items`. `filter` applies only to the items. Needs cluster version 3.
     """
-    @property
-    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+    @_builtins.property
+    def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Selects only the documents that pass all of these tests. Needs cluster version 3."""
 
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
         with `keys_only`. Needs cluster version 3.
@@ -1328,52 +1501,58 @@ class RangeRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        prefix: builtins.str | None = ...,
-        limit: builtins.int | None = ...,
-        reverse: builtins.bool = ...,
-        keys_only: builtins.bool = ...,
-        page_token: builtins.str = ...,
-        consistency: global___Consistency.ValueType = ...,
-        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
-        delimiter: builtins.str = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        limit: _builtins.int | None = ...,
+        reverse: _builtins.bool = ...,
+        keys_only: _builtins.bool = ...,
+        page_token: _builtins.str = ...,
+        consistency: Global___Consistency.ValueType = ...,
+        filter: _abc.Iterable[Global___FieldTest] | None = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
+        delimiter: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "limit", b"limit", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "delimiter", b"delimiter", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "limit", b"limit", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "delimiter", b"delimiter", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___RangeRequest = RangeRequest
+Global___RangeRequest: _TypeAlias = RangeRequest  # noqa: Y015
 
-@typing.final
-class RangeResponse(google.protobuf.message.Message):
+@_typing.final
+class RangeResponse(_message.Message):
     """One page of a range."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ITEMS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    WATCH_TOKEN_FIELD_NUMBER: builtins.int
-    PREFIXES_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    ITEMS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    WATCH_TOKEN_FIELD_NUMBER: _builtins.int
+    PREFIXES_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """An opaque token for the next page, valid only for the same query. Empty on the last page. A
     page with a `filter` may be empty and still have a token.
     """
-    watch_token: builtins.str
+    watch_token: _builtins.str
     """A resume token from which Watch or Poll, with the same prefix or bounds, delivers every change
     after this snapshot. Set only on the first page of a CONSISTENCY_SNAPSHOT read. Absent if the
     request has both a prefix and bounds, or if the cluster keeps no watch history.
     """
-    @property
-    def items(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Item]:
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Item]:
         """The items, in key order (descending if `reverse` was set)."""
 
-    @property
-    def prefixes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def prefixes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With a `delimiter`, the distinct key prefixes up to and including the delimiter, in key order.
         Each counts as one item towards `limit`.
         """
@@ -1381,54 +1560,58 @@ class RangeResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        items: collections.abc.Iterable[global___Item] | None = ...,
-        next_page_token: builtins.str = ...,
-        watch_token: builtins.str | None = ...,
-        prefixes: collections.abc.Iterable[builtins.str] | None = ...,
+        items: _abc.Iterable[Global___Item] | None = ...,
+        next_page_token: _builtins.str = ...,
+        watch_token: _builtins.str | None = ...,
+        prefixes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_watch_token", b"_watch_token", "watch_token", b"watch_token"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_watch_token", b"_watch_token", "items", b"items", "next_page_token", b"next_page_token", "prefixes", b"prefixes", "watch_token", b"watch_token"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_watch_token", b"_watch_token"]) -> typing.Literal["watch_token"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_watch_token", b"_watch_token", "watch_token", b"watch_token"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_watch_token", b"_watch_token", "items", b"items", "next_page_token", b"next_page_token", "prefixes", b"prefixes", "watch_token", b"watch_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__watch_token: _TypeAlias = _typing.Literal["watch_token"]  # noqa: Y015
+    _WhichOneofArgType__watch_token: _TypeAlias = _typing.Literal["_watch_token", b"_watch_token"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__watch_token) -> _WhichOneofReturnType__watch_token | None: ...
 
-global___RangeResponse = RangeResponse
+Global___RangeResponse: _TypeAlias = RangeResponse  # noqa: Y015
 
-@typing.final
-class ScanRequest(google.protobuf.message.Message):
+@_typing.final
+class ScanRequest(_message.Message):
     """Requests a whole range as a stream."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    REVERSE_FIELD_NUMBER: builtins.int
-    KEYS_ONLY_FIELD_NUMBER: builtins.int
-    CONSISTENCY_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    REVERSE_FIELD_NUMBER: _builtins.int
+    KEYS_ONLY_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The start of the range, inclusive. If empty, the range has no lower bound."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
     upper bound.
     """
-    prefix: builtins.str
+    prefix: _builtins.str
     """Restricts the range to keys with this prefix. If absent or empty, only the bounds apply."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of items in the stream, at least 1. If absent, there is no limit."""
-    reverse: builtins.bool
+    reverse: _builtins.bool
     """Return keys in descending order. Defaults to false."""
-    keys_only: builtins.bool
+    keys_only: _builtins.bool
     """Omit the values. Defaults to false."""
-    consistency: global___Consistency.ValueType
+    consistency: Global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
-    @property
-    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+    @_builtins.property
+    def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Selects only the documents that pass all of these tests. Needs cluster version 3."""
 
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
         with `keys_only`. Needs cluster version 3.
@@ -1437,185 +1620,207 @@ class ScanRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        prefix: builtins.str | None = ...,
-        limit: builtins.int | None = ...,
-        reverse: builtins.bool = ...,
-        keys_only: builtins.bool = ...,
-        consistency: global___Consistency.ValueType = ...,
-        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        limit: _builtins.int | None = ...,
+        reverse: _builtins.bool = ...,
+        keys_only: _builtins.bool = ...,
+        consistency: Global___Consistency.ValueType = ...,
+        filter: _abc.Iterable[Global___FieldTest] | None = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "limit", b"limit", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "limit", b"limit", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___ScanRequest = ScanRequest
+Global___ScanRequest: _TypeAlias = ScanRequest  # noqa: Y015
 
-@typing.final
-class ScanResponse(google.protobuf.message.Message):
+@_typing.final
+class ScanResponse(_message.Message):
     """One item of a scan."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    value: builtins.str
+    value: _builtins.str
     """JSON text, byte for byte as it was stored."""
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """Arbitrary bytes. In REST: base64."""
-    version: builtins.int
+    version: _builtins.int
     """The version of the write that stored the value. In REST: a JSON string."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds left until the key expires, rounded up. Absent if the key does not expire."""
-    lease: builtins.int
+    lease: _builtins.int
     """The lease to which the key is attached, if any. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        value: builtins.str = ...,
-        raw: builtins.bytes = ...,
-        version: builtins.int = ...,
-        ttl: builtins.int | None = ...,
-        lease: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        raw: _builtins.bytes = ...,
+        version: _builtins.int = ...,
+        ttl: _builtins.int | None = ...,
+        lease: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_ttl", b"_ttl", "content", b"content", "key", b"key", "lease", b"lease", "raw", b"raw", "ttl", b"ttl", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    _WhichOneofReturnType_content: _TypeAlias = _typing.Literal["value", "raw"]  # noqa: Y015
+    _WhichOneofArgType_content: _TypeAlias = _typing.Literal["content", b"content"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_content) -> _WhichOneofReturnType_content | None: ...
 
-global___ScanResponse = ScanResponse
+Global___ScanResponse: _TypeAlias = ScanResponse  # noqa: Y015
 
-@typing.final
-class CountRequest(google.protobuf.message.Message):
+@_typing.final
+class CountRequest(_message.Message):
     """Selects the keys to count."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    CONSISTENCY_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The start of the range, inclusive. If empty, the range has no lower bound."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The end of the range, exclusive. Must not sort before `start_key`. If empty, the range has no
     upper bound.
     """
-    prefix: builtins.str
+    prefix: _builtins.str
     """Restricts the range to keys with this prefix. If absent or empty, only the bounds apply."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page. Empty for the first page."""
-    consistency: global___Consistency.ValueType
+    consistency: Global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
-    @property
-    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+    @_builtins.property
+    def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Counts only the documents that pass all of these tests."""
 
     def __init__(
         self,
         *,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        prefix: builtins.str | None = ...,
-        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
-        page_token: builtins.str = ...,
-        consistency: global___Consistency.ValueType = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        filter: _abc.Iterable[Global___FieldTest] | None = ...,
+        page_token: _builtins.str = ...,
+        consistency: Global___Consistency.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "filter", b"filter", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "consistency", b"consistency", "end_key", b"end_key", "filter", b"filter", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___CountRequest = CountRequest
+Global___CountRequest: _TypeAlias = CountRequest  # noqa: Y015
 
-@typing.final
-class CountResponse(google.protobuf.message.Message):
+@_typing.final
+class CountResponse(_message.Message):
     """The count of one page."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    COUNT_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    count: builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
     """The number of matching keys in this page. In REST: a JSON string."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """An opaque token for the next page. Empty on the last page."""
     def __init__(
         self,
         *,
-        count: builtins.int = ...,
-        next_page_token: builtins.str = ...,
+        count: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["count", b"count", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CountResponse = CountResponse
+Global___CountResponse: _TypeAlias = CountResponse  # noqa: Y015
 
-@typing.final
-class WatchRequest(google.protobuf.message.Message):
+@_typing.final
+class WatchRequest(_message.Message):
     """Selects the keys to watch. With no keys, prefixes or range, all keys are watched."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    PREFIXES_FIELD_NUMBER: builtins.int
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    TOKEN_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    KEYS_ONLY_FIELD_NUMBER: builtins.int
-    HEARTBEATS_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    KEYS_FIELD_NUMBER: _builtins.int
+    PREFIXES_FIELD_NUMBER: _builtins.int
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    KEYS_ONLY_FIELD_NUMBER: _builtins.int
+    HEARTBEATS_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The inclusive start of a range to watch, in addition to `keys` and `prefixes`."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The exclusive end of that range. If empty, the range has no upper bound."""
-    token: builtins.str
+    token: _builtins.str
     """Resume after this token, which must come from a watch of the same keys. If empty, the watch
     starts now. In REST, the Last-Event-ID header can be used instead.
     """
-    state: builtins.bool
+    state: _builtins.bool
     """Send the current state of the keys first, then the changes. Cannot be combined with `token`."""
-    keys_only: builtins.bool
+    keys_only: _builtins.bool
     """Omit the values. Defaults to false."""
-    heartbeats: builtins.bool
+    heartbeats: _builtins.bool
     """Send an empty message first, and after every 4 seconds without another message, so that the
     client can detect a frozen node. Release 0.2.0 ignores this field, so rely on heartbeats only
     if the stream's first message is empty.
     """
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Individual keys to watch."""
 
-    @property
-    def prefixes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def prefixes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Key prefixes to watch."""
 
-    @property
-    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+    @_builtins.property
+    def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
         such keys. Needs cluster version 3.
         """
 
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
         with `keys_only`. Needs cluster version 3.
@@ -1624,65 +1829,73 @@ class WatchRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        keys: collections.abc.Iterable[builtins.str] | None = ...,
-        prefixes: collections.abc.Iterable[builtins.str] | None = ...,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        token: builtins.str = ...,
-        state: builtins.bool = ...,
-        keys_only: builtins.bool = ...,
-        heartbeats: builtins.bool = ...,
-        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        prefixes: _abc.Iterable[_builtins.str] | None = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        token: _builtins.str = ...,
+        state: _builtins.bool = ...,
+        keys_only: _builtins.bool = ...,
+        heartbeats: _builtins.bool = ...,
+        filter: _abc.Iterable[Global___FieldTest] | None = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["end_key", b"end_key", "fields", b"fields", "filter", b"filter", "heartbeats", b"heartbeats", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "state", b"state", "token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_key", b"end_key", "fields", b"fields", "filter", b"filter", "heartbeats", b"heartbeats", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "state", b"state", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchRequest = WatchRequest
+Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
-@typing.final
-class WatchResponse(google.protobuf.message.Message):
+@_typing.final
+class WatchResponse(_message.Message):
     """A batch of changes. Changes to the same key are in order."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESET_FIELD_NUMBER: builtins.int
-    EVENTS_FIELD_NUMBER: builtins.int
-    TOKEN_FIELD_NUMBER: builtins.int
-    reset: builtins.bool
+    RESET_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    reset: _builtins.bool
     """If true, discard all cached keys. The current state follows as put events and is complete at
     the next token.
     """
-    token: builtins.str
+    token: _builtins.str
     """A token that resumes the watch after this message, on any node. Empty if the watch cannot be
     resumed here, for example in the middle of the initial state.
     """
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """The changes: up to about 1 MiB, or a single larger event."""
 
     def __init__(
         self,
         *,
-        reset: builtins.bool = ...,
-        events: collections.abc.Iterable[global___Event] | None = ...,
-        token: builtins.str = ...,
+        reset: _builtins.bool = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
+        token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "reset", b"reset", "token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "reset", b"reset", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WatchResponse = WatchResponse
+Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015
 
-@typing.final
-class Event(google.protobuf.message.Message):
+@_typing.final
+class Event(_message.Message):
     """A change to one key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KIND_FIELD_NUMBER: builtins.int
-    ITEM_FIELD_NUMBER: builtins.int
-    kind: global___EventKind.ValueType
+    KIND_FIELD_NUMBER: _builtins.int
+    ITEM_FIELD_NUMBER: _builtins.int
+    kind: Global___EventKind.ValueType
     """The kind of change."""
-    @property
-    def item(self) -> global___Item:
+    @_builtins.property
+    def item(self) -> Global___Item:
         """The key and its new value. For a delete, only the key and the version of the delete are set.
         For an expiration, only the key and the version of the expired value are set.
         """
@@ -1690,57 +1903,60 @@ class Event(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        kind: global___EventKind.ValueType = ...,
-        item: global___Item | None = ...,
+        kind: Global___EventKind.ValueType = ...,
+        item: Global___Item | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["item", b"item"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["item", b"item", "kind", b"kind"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["item", b"item", "kind", b"kind"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Event = Event
+Global___Event: _TypeAlias = Event  # noqa: Y015
 
-@typing.final
-class PollRequest(google.protobuf.message.Message):
+@_typing.final
+class PollRequest(_message.Message):
     """Requests the next changes to some keys, which are selected as in WatchRequest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    PREFIXES_FIELD_NUMBER: builtins.int
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    TOKEN_FIELD_NUMBER: builtins.int
-    KEYS_ONLY_FIELD_NUMBER: builtins.int
-    WAIT_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    KEYS_FIELD_NUMBER: _builtins.int
+    PREFIXES_FIELD_NUMBER: _builtins.int
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    KEYS_ONLY_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The inclusive start of a range to watch, in addition to `keys` and `prefixes`."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The exclusive end of that range. If empty, the range has no upper bound."""
-    token: builtins.str
+    token: _builtins.str
     """The token from the previous response, or from a watch of the same keys. If empty, the call only
     returns a token for the current position.
     """
-    keys_only: builtins.bool
+    keys_only: _builtins.bool
     """Omit the values. Defaults to false."""
-    wait: builtins.int
+    wait: _builtins.int
     """Seconds to wait for a change, up to the server's maximum deadline. Defaults to 30."""
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Individual keys to watch."""
 
-    @property
-    def prefixes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def prefixes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Key prefixes to watch."""
 
-    @property
-    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+    @_builtins.property
+    def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
         such keys. Needs cluster version 3.
         """
 
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
         with `keys_only`. Needs cluster version 3.
@@ -1749,705 +1965,787 @@ class PollRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        keys: collections.abc.Iterable[builtins.str] | None = ...,
-        prefixes: collections.abc.Iterable[builtins.str] | None = ...,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        token: builtins.str = ...,
-        keys_only: builtins.bool = ...,
-        wait: builtins.int | None = ...,
-        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        prefixes: _abc.Iterable[_builtins.str] | None = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        token: _builtins.str = ...,
+        keys_only: _builtins.bool = ...,
+        wait: _builtins.int | None = ...,
+        filter: _abc.Iterable[Global___FieldTest] | None = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_wait", b"_wait", "wait", b"wait"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_wait", b"_wait", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "token", b"token", "wait", b"wait"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_wait", b"_wait"]) -> typing.Literal["wait"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_wait", b"_wait", "wait", b"wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wait", b"_wait", "end_key", b"end_key", "fields", b"fields", "filter", b"filter", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "token", b"token", "wait", b"wait"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__wait: _TypeAlias = _typing.Literal["wait"]  # noqa: Y015
+    _WhichOneofArgType__wait: _TypeAlias = _typing.Literal["_wait", b"_wait"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__wait) -> _WhichOneofReturnType__wait | None: ...
 
-global___PollRequest = PollRequest
+Global___PollRequest: _TypeAlias = PollRequest  # noqa: Y015
 
-@typing.final
-class PollResponse(google.protobuf.message.Message):
+@_typing.final
+class PollResponse(_message.Message):
     """The next changes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    TOKEN_FIELD_NUMBER: builtins.int
-    token: builtins.str
+    EVENTS_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    token: _builtins.str
     """The token for the next call."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___Event]:
         """The changes, in order for each key. Empty if nothing changed."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___Event] | None = ...,
-        token: builtins.str = ...,
+        events: _abc.Iterable[Global___Event] | None = ...,
+        token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "token", b"token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PollResponse = PollResponse
+Global___PollResponse: _TypeAlias = PollResponse  # noqa: Y015
 
-@typing.final
-class GrantLeaseRequest(google.protobuf.message.Message):
+@_typing.final
+class GrantLeaseRequest(_message.Message):
     """Creates a lease."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TTL_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    ttl: builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ttl: _builtins.int
     """Seconds until the lease expires unless it is renewed, at least 1."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
     def __init__(
         self,
         *,
-        ttl: builtins.int = ...,
-        request_id: builtins.str | None = ...,
+        ttl: _builtins.int = ...,
+        request_id: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_request_id", b"_request_id", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
 
-global___GrantLeaseRequest = GrantLeaseRequest
+Global___GrantLeaseRequest: _TypeAlias = GrantLeaseRequest  # noqa: Y015
 
-@typing.final
-class GrantLeaseResponse(google.protobuf.message.Message):
+@_typing.final
+class GrantLeaseResponse(_message.Message):
     """The new lease."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The lease's id, from 1 to 2^63 - 1. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
+        id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GrantLeaseResponse = GrantLeaseResponse
+Global___GrantLeaseResponse: _TypeAlias = GrantLeaseResponse  # noqa: Y015
 
-@typing.final
-class RenewLeasesRequest(google.protobuf.message.Message):
+@_typing.final
+class RenewLeasesRequest(_message.Message):
     """Renews leases."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    IDS_FIELD_NUMBER: builtins.int
-    @property
-    def ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ids of the leases, at most 10,000 by default."""
 
     def __init__(
         self,
         *,
-        ids: collections.abc.Iterable[builtins.int] | None = ...,
+        ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ids", b"ids"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewLeasesRequest = RenewLeasesRequest
+Global___RenewLeasesRequest: _TypeAlias = RenewLeasesRequest  # noqa: Y015
 
-@typing.final
-class RenewLeasesResponse(google.protobuf.message.Message):
+@_typing.final
+class RenewLeasesResponse(_message.Message):
     """The outcome of a renewal."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ENDED_FIELD_NUMBER: builtins.int
-    @property
-    def ended(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    ENDED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ended(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The leases that have ended or never existed. All other leases have their full TTL again."""
 
     def __init__(
         self,
         *,
-        ended: collections.abc.Iterable[builtins.int] | None = ...,
+        ended: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ended", b"ended"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewLeasesResponse = RenewLeasesResponse
+Global___RenewLeasesResponse: _TypeAlias = RenewLeasesResponse  # noqa: Y015
 
-@typing.final
-class RevokeLeaseRequest(google.protobuf.message.Message):
+@_typing.final
+class RevokeLeaseRequest(_message.Message):
     """Ends a lease."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The lease's id. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
+        id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeLeaseRequest = RevokeLeaseRequest
+Global___RevokeLeaseRequest: _TypeAlias = RevokeLeaseRequest  # noqa: Y015
 
-@typing.final
-class RevokeLeaseResponse(google.protobuf.message.Message):
+@_typing.final
+class RevokeLeaseResponse(_message.Message):
     """The outcome of a revocation."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVOKED_FIELD_NUMBER: builtins.int
-    revoked: builtins.bool
+    REVOKED_FIELD_NUMBER: _builtins.int
+    revoked: _builtins.bool
     """False if the lease had already ended or never existed."""
     def __init__(
         self,
         *,
-        revoked: builtins.bool = ...,
+        revoked: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revoked", b"revoked"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revoked", b"revoked"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeLeaseResponse = RevokeLeaseResponse
+Global___RevokeLeaseResponse: _TypeAlias = RevokeLeaseResponse  # noqa: Y015
 
-@typing.final
-class GetLeaseRequest(google.protobuf.message.Message):
+@_typing.final
+class GetLeaseRequest(_message.Message):
     """Selects a lease."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The lease's id. In REST: a JSON string."""
-    keys: builtins.bool
+    keys: _builtins.bool
     """Also lists the attached keys, which reads every shard."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        keys: builtins.bool = ...,
+        id: _builtins.int = ...,
+        keys: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "keys", b"keys"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetLeaseRequest = GetLeaseRequest
+Global___GetLeaseRequest: _TypeAlias = GetLeaseRequest  # noqa: Y015
 
-@typing.final
-class GetLeaseResponse(google.protobuf.message.Message):
+@_typing.final
+class GetLeaseResponse(_message.Message):
     """The state of a lease."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GRANTED_TTL_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    MORE_KEYS_FIELD_NUMBER: builtins.int
-    granted_ttl: builtins.int
+    GRANTED_TTL_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    MORE_KEYS_FIELD_NUMBER: _builtins.int
+    granted_ttl: _builtins.int
     """The seconds that the grant and each renewal allow."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds left, rounded up. 0 if the lease is about to expire."""
-    owner: builtins.str
+    owner: _builtins.str
     """The user who was granted the lease. Empty without authentication."""
-    more_keys: builtins.bool
+    more_keys: _builtins.bool
     """True if `keys` may be incomplete because of that limit."""
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """If requested, up to 1,000 attached keys that the user may read, in key order."""
 
     def __init__(
         self,
         *,
-        granted_ttl: builtins.int = ...,
-        ttl: builtins.int = ...,
-        owner: builtins.str = ...,
-        keys: collections.abc.Iterable[builtins.str] | None = ...,
-        more_keys: builtins.bool = ...,
+        granted_ttl: _builtins.int = ...,
+        ttl: _builtins.int = ...,
+        owner: _builtins.str = ...,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+        more_keys: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["granted_ttl", b"granted_ttl", "keys", b"keys", "more_keys", b"more_keys", "owner", b"owner", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted_ttl", b"granted_ttl", "keys", b"keys", "more_keys", b"more_keys", "owner", b"owner", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetLeaseResponse = GetLeaseResponse
+Global___GetLeaseResponse: _TypeAlias = GetLeaseResponse  # noqa: Y015
 
-@typing.final
-class ListLeasesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListLeasesRequest(_message.Message):
     """Requests one page of leases."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LIMIT_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    limit: builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    limit: _builtins.int
     """The maximum number of leases in the page, from 1 to 10,000 by default. Defaults to 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page. Empty for the first page."""
     def __init__(
         self,
         *,
-        limit: builtins.int | None = ...,
-        page_token: builtins.str = ...,
+        limit: _builtins.int | None = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit", "page_token", b"page_token"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "limit", b"limit"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "limit", b"limit", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
 
-global___ListLeasesRequest = ListLeasesRequest
+Global___ListLeasesRequest: _TypeAlias = ListLeasesRequest  # noqa: Y015
 
-@typing.final
-class ListLeasesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListLeasesResponse(_message.Message):
     """One page of leases."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LEASES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    LEASES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """An opaque token for the next page. Empty on the last page."""
-    @property
-    def leases(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Lease]:
+    @_builtins.property
+    def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___Lease]:
         """The leases. The list may be empty although another page follows."""
 
     def __init__(
         self,
         *,
-        leases: collections.abc.Iterable[global___Lease] | None = ...,
-        next_page_token: builtins.str = ...,
+        leases: _abc.Iterable[Global___Lease] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["leases", b"leases", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leases", b"leases", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListLeasesResponse = ListLeasesResponse
+Global___ListLeasesResponse: _TypeAlias = ListLeasesResponse  # noqa: Y015
 
-@typing.final
-class Lease(google.protobuf.message.Message):
+@_typing.final
+class Lease(_message.Message):
     """A lease in a listing."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    GRANTED_TTL_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    GRANTED_TTL_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The lease's id. In REST: a JSON string."""
-    granted_ttl: builtins.int
+    granted_ttl: _builtins.int
     """The seconds that the grant and each renewal allow."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds left, rounded up. 0 if the lease is about to expire."""
-    owner: builtins.str
+    owner: _builtins.str
     """The user who was granted the lease. Empty without authentication."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        granted_ttl: builtins.int = ...,
-        ttl: builtins.int = ...,
-        owner: builtins.str = ...,
+        id: _builtins.int = ...,
+        granted_ttl: _builtins.int = ...,
+        ttl: _builtins.int = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["granted_ttl", b"granted_ttl", "id", b"id", "owner", b"owner", "ttl", b"ttl"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted_ttl", b"granted_ttl", "id", b"id", "owner", b"owner", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Lease = Lease
+Global___Lease: _TypeAlias = Lease  # noqa: Y015
 
-@typing.final
-class SessionRequest(google.protobuf.message.Message):
+@_typing.final
+class SessionRequest(_message.Message):
     """One operation of a session."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    GET_FIELD_NUMBER: builtins.int
-    PUT_FIELD_NUMBER: builtins.int
-    DELETE_FIELD_NUMBER: builtins.int
-    BATCH_PUT_FIELD_NUMBER: builtins.int
-    BATCH_GET_FIELD_NUMBER: builtins.int
-    RANGE_FIELD_NUMBER: builtins.int
-    TXN_FIELD_NUMBER: builtins.int
-    PATCH_FIELD_NUMBER: builtins.int
-    TOUCH_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    GRANT_LEASE_FIELD_NUMBER: builtins.int
-    RENEW_LEASES_FIELD_NUMBER: builtins.int
-    REVOKE_LEASE_FIELD_NUMBER: builtins.int
-    GET_LEASE_FIELD_NUMBER: builtins.int
-    LIST_LEASES_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    BATCH_PUT_FIELD_NUMBER: _builtins.int
+    BATCH_GET_FIELD_NUMBER: _builtins.int
+    RANGE_FIELD_NUMBER: _builtins.int
+    TXN_FIELD_NUMBER: _builtins.int
+    PATCH_FIELD_NUMBER: _builtins.int
+    TOUCH_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    GRANT_LEASE_FIELD_NUMBER: _builtins.int
+    RENEW_LEASES_FIELD_NUMBER: _builtins.int
+    REVOKE_LEASE_FIELD_NUMBER: _builtins.int
+    GET_LEASE_FIELD_NUMBER: _builtins.int
+    LIST_LEASES_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """An id chosen by the client to match the response. It can be reused once the response has
     arrived.
     """
-    @property
-    def get(self) -> global___GetRequest:
+    @_builtins.property
+    def get(self) -> Global___GetRequest:
         """A Get request."""
 
-    @property
-    def put(self) -> global___PutRequest:
+    @_builtins.property
+    def put(self) -> Global___PutRequest:
         """A Put request."""
 
-    @property
-    def delete(self) -> global___DeleteRequest:
+    @_builtins.property
+    def delete(self) -> Global___DeleteRequest:
         """A Delete request."""
 
-    @property
-    def batch_put(self) -> global___BatchPutRequest:
+    @_builtins.property
+    def batch_put(self) -> Global___BatchPutRequest:
         """A BatchPut request."""
 
-    @property
-    def batch_get(self) -> global___BatchGetRequest:
+    @_builtins.property
+    def batch_get(self) -> Global___BatchGetRequest:
         """A BatchGet request."""
 
-    @property
-    def range(self) -> global___RangeRequest:
+    @_builtins.property
+    def range(self) -> Global___RangeRequest:
         """A Range request."""
 
-    @property
-    def txn(self) -> global___TxnRequest:
+    @_builtins.property
+    def txn(self) -> Global___TxnRequest:
         """A Txn request."""
 
-    @property
-    def patch(self) -> global___PatchRequest:
+    @_builtins.property
+    def patch(self) -> Global___PatchRequest:
         """A Patch request."""
 
-    @property
-    def touch(self) -> global___TouchRequest:
+    @_builtins.property
+    def touch(self) -> Global___TouchRequest:
         """A Touch request."""
 
-    @property
-    def count(self) -> global___CountRequest:
+    @_builtins.property
+    def count(self) -> Global___CountRequest:
         """A Count request."""
 
-    @property
-    def grant_lease(self) -> global___GrantLeaseRequest:
+    @_builtins.property
+    def grant_lease(self) -> Global___GrantLeaseRequest:
         """A GrantLease request."""
 
-    @property
-    def renew_leases(self) -> global___RenewLeasesRequest:
+    @_builtins.property
+    def renew_leases(self) -> Global___RenewLeasesRequest:
         """A RenewLeases request."""
 
-    @property
-    def revoke_lease(self) -> global___RevokeLeaseRequest:
+    @_builtins.property
+    def revoke_lease(self) -> Global___RevokeLeaseRequest:
         """A RevokeLease request."""
 
-    @property
-    def get_lease(self) -> global___GetLeaseRequest:
+    @_builtins.property
+    def get_lease(self) -> Global___GetLeaseRequest:
         """A GetLease request."""
 
-    @property
-    def list_leases(self) -> global___ListLeasesRequest:
+    @_builtins.property
+    def list_leases(self) -> Global___ListLeasesRequest:
         """A ListLeases request."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        get: global___GetRequest | None = ...,
-        put: global___PutRequest | None = ...,
-        delete: global___DeleteRequest | None = ...,
-        batch_put: global___BatchPutRequest | None = ...,
-        batch_get: global___BatchGetRequest | None = ...,
-        range: global___RangeRequest | None = ...,
-        txn: global___TxnRequest | None = ...,
-        patch: global___PatchRequest | None = ...,
-        touch: global___TouchRequest | None = ...,
-        count: global___CountRequest | None = ...,
-        grant_lease: global___GrantLeaseRequest | None = ...,
-        renew_leases: global___RenewLeasesRequest | None = ...,
-        revoke_lease: global___RevokeLeaseRequest | None = ...,
-        get_lease: global___GetLeaseRequest | None = ...,
-        list_leases: global___ListLeasesRequest | None = ...,
+        id: _builtins.int = ...,
+        get: Global___GetRequest | None = ...,
+        put: Global___PutRequest | None = ...,
+        delete: Global___DeleteRequest | None = ...,
+        batch_put: Global___BatchPutRequest | None = ...,
+        batch_get: Global___BatchGetRequest | None = ...,
+        range: Global___RangeRequest | None = ...,
+        txn: Global___TxnRequest | None = ...,
+        patch: Global___PatchRequest | None = ...,
+        touch: Global___TouchRequest | None = ...,
+        count: Global___CountRequest | None = ...,
+        grant_lease: Global___GrantLeaseRequest | None = ...,
+        renew_leases: Global___RenewLeasesRequest | None = ...,
+        revoke_lease: Global___RevokeLeaseRequest | None = ...,
+        get_lease: Global___GetLeaseRequest | None = ...,
+        list_leases: Global___ListLeasesRequest | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "list_leases", b"list_leases", "operation", b"operation", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "revoke_lease", b"revoke_lease", "touch", b"touch", "txn", b"txn"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "id", b"id", "list_leases", b"list_leases", "operation", b"operation", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "revoke_lease", b"revoke_lease", "touch", b"touch", "txn", b"txn"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["operation", b"operation"]) -> typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "txn", "patch", "touch", "count", "grant_lease", "renew_leases", "revoke_lease", "get_lease", "list_leases"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "list_leases", b"list_leases", "operation", b"operation", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "revoke_lease", b"revoke_lease", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "id", b"id", "list_leases", b"list_leases", "operation", b"operation", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "revoke_lease", b"revoke_lease", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_operation: _TypeAlias = _typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "txn", "patch", "touch", "count", "grant_lease", "renew_leases", "revoke_lease", "get_lease", "list_leases"]  # noqa: Y015
+    _WhichOneofArgType_operation: _TypeAlias = _typing.Literal["operation", b"operation"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_operation) -> _WhichOneofReturnType_operation | None: ...
 
-global___SessionRequest = SessionRequest
+Global___SessionRequest: _TypeAlias = SessionRequest  # noqa: Y015
 
-@typing.final
-class SessionResponse(google.protobuf.message.Message):
+@_typing.final
+class SessionResponse(_message.Message):
     """The response to one operation of a session. Responses may arrive in any order."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    GET_FIELD_NUMBER: builtins.int
-    PUT_FIELD_NUMBER: builtins.int
-    DELETE_FIELD_NUMBER: builtins.int
-    BATCH_PUT_FIELD_NUMBER: builtins.int
-    BATCH_GET_FIELD_NUMBER: builtins.int
-    RANGE_FIELD_NUMBER: builtins.int
-    STATUS_FIELD_NUMBER: builtins.int
-    TXN_FIELD_NUMBER: builtins.int
-    PATCH_FIELD_NUMBER: builtins.int
-    TOUCH_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    GRANT_LEASE_FIELD_NUMBER: builtins.int
-    RENEW_LEASES_FIELD_NUMBER: builtins.int
-    REVOKE_LEASE_FIELD_NUMBER: builtins.int
-    GET_LEASE_FIELD_NUMBER: builtins.int
-    LIST_LEASES_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    GET_FIELD_NUMBER: _builtins.int
+    PUT_FIELD_NUMBER: _builtins.int
+    DELETE_FIELD_NUMBER: _builtins.int
+    BATCH_PUT_FIELD_NUMBER: _builtins.int
+    BATCH_GET_FIELD_NUMBER: _builtins.int
+    RANGE_FIELD_NUMBER: _builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    TXN_FIELD_NUMBER: _builtins.int
+    PATCH_FIELD_NUMBER: _builtins.int
+    TOUCH_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    GRANT_LEASE_FIELD_NUMBER: _builtins.int
+    RENEW_LEASES_FIELD_NUMBER: _builtins.int
+    REVOKE_LEASE_FIELD_NUMBER: _builtins.int
+    GET_LEASE_FIELD_NUMBER: _builtins.int
+    LIST_LEASES_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The id of the request."""
-    @property
-    def get(self) -> global___GetResponse:
+    @_builtins.property
+    def get(self) -> Global___GetResponse:
         """The result of a Get."""
 
-    @property
-    def put(self) -> global___PutResponse:
+    @_builtins.property
+    def put(self) -> Global___PutResponse:
         """The result of a Put."""
 
-    @property
-    def delete(self) -> global___DeleteResponse:
+    @_builtins.property
+    def delete(self) -> Global___DeleteResponse:
         """The result of a Delete."""
 
-    @property
-    def batch_put(self) -> global___BatchPutResponse:
+    @_builtins.property
+    def batch_put(self) -> Global___BatchPutResponse:
         """The result of a BatchPut."""
 
-    @property
-    def batch_get(self) -> global___BatchGetResponse:
+    @_builtins.property
+    def batch_get(self) -> Global___BatchGetResponse:
         """The result of a BatchGet."""
 
-    @property
-    def range(self) -> global___RangeResponse:
+    @_builtins.property
+    def range(self) -> Global___RangeResponse:
         """The result of a Range."""
 
-    @property
-    def status(self) -> google.rpc.status_pb2.Status:
+    @_builtins.property
+    def status(self) -> _status_pb2.Status:
         """The error, with the same code, message and details that the unary call would return."""
 
-    @property
-    def txn(self) -> global___TxnResponse:
+    @_builtins.property
+    def txn(self) -> Global___TxnResponse:
         """The result of a Txn."""
 
-    @property
-    def patch(self) -> global___PatchResponse:
+    @_builtins.property
+    def patch(self) -> Global___PatchResponse:
         """The result of a Patch."""
 
-    @property
-    def touch(self) -> global___TouchResponse:
+    @_builtins.property
+    def touch(self) -> Global___TouchResponse:
         """The result of a Touch."""
 
-    @property
-    def count(self) -> global___CountResponse:
+    @_builtins.property
+    def count(self) -> Global___CountResponse:
         """The result of a Count."""
 
-    @property
-    def grant_lease(self) -> global___GrantLeaseResponse:
+    @_builtins.property
+    def grant_lease(self) -> Global___GrantLeaseResponse:
         """The result of a GrantLease."""
 
-    @property
-    def renew_leases(self) -> global___RenewLeasesResponse:
+    @_builtins.property
+    def renew_leases(self) -> Global___RenewLeasesResponse:
         """The result of a RenewLeases."""
 
-    @property
-    def revoke_lease(self) -> global___RevokeLeaseResponse:
+    @_builtins.property
+    def revoke_lease(self) -> Global___RevokeLeaseResponse:
         """The result of a RevokeLease."""
 
-    @property
-    def get_lease(self) -> global___GetLeaseResponse:
+    @_builtins.property
+    def get_lease(self) -> Global___GetLeaseResponse:
         """The result of a GetLease."""
 
-    @property
-    def list_leases(self) -> global___ListLeasesResponse:
+    @_builtins.property
+    def list_leases(self) -> Global___ListLeasesResponse:
         """The result of a ListLeases."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        get: global___GetResponse | None = ...,
-        put: global___PutResponse | None = ...,
-        delete: global___DeleteResponse | None = ...,
-        batch_put: global___BatchPutResponse | None = ...,
-        batch_get: global___BatchGetResponse | None = ...,
-        range: global___RangeResponse | None = ...,
-        status: google.rpc.status_pb2.Status | None = ...,
-        txn: global___TxnResponse | None = ...,
-        patch: global___PatchResponse | None = ...,
-        touch: global___TouchResponse | None = ...,
-        count: global___CountResponse | None = ...,
-        grant_lease: global___GrantLeaseResponse | None = ...,
-        renew_leases: global___RenewLeasesResponse | None = ...,
-        revoke_lease: global___RevokeLeaseResponse | None = ...,
-        get_lease: global___GetLeaseResponse | None = ...,
-        list_leases: global___ListLeasesResponse | None = ...,
+        id: _builtins.int = ...,
+        get: Global___GetResponse | None = ...,
+        put: Global___PutResponse | None = ...,
+        delete: Global___DeleteResponse | None = ...,
+        batch_put: Global___BatchPutResponse | None = ...,
+        batch_get: Global___BatchGetResponse | None = ...,
+        range: Global___RangeResponse | None = ...,
+        status: _status_pb2.Status | None = ...,
+        txn: Global___TxnResponse | None = ...,
+        patch: Global___PatchResponse | None = ...,
+        touch: Global___TouchResponse | None = ...,
+        count: Global___CountResponse | None = ...,
+        grant_lease: Global___GrantLeaseResponse | None = ...,
+        renew_leases: Global___RenewLeasesResponse | None = ...,
+        revoke_lease: Global___RevokeLeaseResponse | None = ...,
+        get_lease: Global___GetLeaseResponse | None = ...,
+        list_leases: Global___ListLeasesResponse | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "list_leases", b"list_leases", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "result", b"result", "revoke_lease", b"revoke_lease", "status", b"status", "touch", b"touch", "txn", b"txn"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "id", b"id", "list_leases", b"list_leases", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "result", b"result", "revoke_lease", b"revoke_lease", "status", b"status", "touch", b"touch", "txn", b"txn"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["result", b"result"]) -> typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "status", "txn", "patch", "touch", "count", "grant_lease", "renew_leases", "revoke_lease", "get_lease", "list_leases"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "list_leases", b"list_leases", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "result", b"result", "revoke_lease", b"revoke_lease", "status", b"status", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_get", b"batch_get", "batch_put", b"batch_put", "count", b"count", "delete", b"delete", "get", b"get", "get_lease", b"get_lease", "grant_lease", b"grant_lease", "id", b"id", "list_leases", b"list_leases", "patch", b"patch", "put", b"put", "range", b"range", "renew_leases", b"renew_leases", "result", b"result", "revoke_lease", b"revoke_lease", "status", b"status", "touch", b"touch", "txn", b"txn"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_result: _TypeAlias = _typing.Literal["get", "put", "delete", "batch_put", "batch_get", "range", "status", "txn", "patch", "touch", "count", "grant_lease", "renew_leases", "revoke_lease", "get_lease", "list_leases"]  # noqa: Y015
+    _WhichOneofArgType_result: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_result) -> _WhichOneofReturnType_result | None: ...
 
-global___SessionResponse = SessionResponse
+Global___SessionResponse: _TypeAlias = SessionResponse  # noqa: Y015
 
-@typing.final
-class StatsRequest(google.protobuf.message.Message):
+@_typing.final
+class StatsRequest(_message.Message):
     """Requests statistics."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatsRequest = StatsRequest
+Global___StatsRequest: _TypeAlias = StatsRequest  # noqa: Y015
 
-@typing.final
-class StatsResponse(google.protobuf.message.Message):
+@_typing.final
+class StatsResponse(_message.Message):
     """Key counts and sizes for the whole cluster, in total and per shard, and the responding node's own
     statistics. Counts are doubles (exact up to 2^53), so that they are JSON numbers in REST.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class OperationsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class OperationsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.float
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.float
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.float = ...,
+            key: _builtins.str = ...,
+            value: _builtins.float = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    DISK_BYTES_FIELD_NUMBER: builtins.int
-    MEMORY_BYTES_FIELD_NUMBER: builtins.int
-    OPERATIONS_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    UPTIME_SECONDS_FIELD_NUMBER: builtins.int
-    EXACT_FIELD_NUMBER: builtins.int
-    keys: builtins.float
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    OPERATIONS_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    UPTIME_SECONDS_FIELD_NUMBER: _builtins.int
+    EXACT_FIELD_NUMBER: _builtins.int
+    keys: _builtins.float
     """The number of live keys. An estimate unless `exact` is true."""
-    bytes: builtins.float
+    bytes: _builtins.float
     """The logical size of keys and values in bytes, without storage overhead. An estimate unless
     `exact` is true.
     """
-    disk_bytes: builtins.float
+    disk_bytes: _builtins.float
     """Bytes on disk; 0 for the memory engine."""
-    memory_bytes: builtins.float
+    memory_bytes: _builtins.float
     """Bytes of memory used for data and caches."""
-    node: builtins.str
+    node: _builtins.str
     """The id of the responding node."""
-    uptime_seconds: builtins.float
+    uptime_seconds: _builtins.float
     """Seconds since the node started."""
-    exact: builtins.bool
+    exact: _builtins.bool
     """True if `keys` and `bytes` are exact: every shard responded with exact counts."""
-    @property
-    def operations(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.float]:
+    @_builtins.property
+    def operations(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
         """Operations since the node started, by kind: put, get, delete, batch_put, batch_get, range,
         scan.
         """
 
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ShardStats]:
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardStats]:
         """Statistics for each shard that responded in time, ordered by shard number."""
 
     def __init__(
         self,
         *,
-        keys: builtins.float = ...,
-        bytes: builtins.float = ...,
-        disk_bytes: builtins.float = ...,
-        memory_bytes: builtins.float = ...,
-        operations: collections.abc.Mapping[builtins.str, builtins.float] | None = ...,
-        shards: collections.abc.Iterable[global___ShardStats] | None = ...,
-        node: builtins.str = ...,
-        uptime_seconds: builtins.float = ...,
-        exact: builtins.bool = ...,
+        keys: _builtins.float = ...,
+        bytes: _builtins.float = ...,
+        disk_bytes: _builtins.float = ...,
+        memory_bytes: _builtins.float = ...,
+        operations: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
+        shards: _abc.Iterable[Global___ShardStats] | None = ...,
+        node: _builtins.str = ...,
+        uptime_seconds: _builtins.float = ...,
+        exact: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "disk_bytes", b"disk_bytes", "exact", b"exact", "keys", b"keys", "memory_bytes", b"memory_bytes", "node", b"node", "operations", b"operations", "shards", b"shards", "uptime_seconds", b"uptime_seconds"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "disk_bytes", b"disk_bytes", "exact", b"exact", "keys", b"keys", "memory_bytes", b"memory_bytes", "node", b"node", "operations", b"operations", "shards", b"shards", "uptime_seconds", b"uptime_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatsResponse = StatsResponse
+Global___StatsResponse: _TypeAlias = StatsResponse  # noqa: Y015
 
-@typing.final
-class ShardStats(google.protobuf.message.Message):
+@_typing.final
+class ShardStats(_message.Message):
     """Statistics for one shard."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    WRITES_FIELD_NUMBER: builtins.int
-    READS_FIELD_NUMBER: builtins.int
-    EXACT_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    WRITES_FIELD_NUMBER: _builtins.int
+    READS_FIELD_NUMBER: _builtins.int
+    EXACT_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number, from 0."""
-    keys: builtins.float
+    keys: _builtins.float
     """The number of keys."""
-    bytes: builtins.float
+    bytes: _builtins.float
     """The logical size of keys and values in bytes."""
-    version: builtins.float
+    version: _builtins.float
     """The latest version assigned in this shard."""
-    writes: builtins.float
+    writes: _builtins.float
     """Writes applied since the node started."""
-    reads: builtins.float
+    reads: _builtins.float
     """Reads served since the node started."""
-    exact: builtins.bool
+    exact: _builtins.bool
     """True if `keys` and `bytes` are exact. They are estimates while the shard is changing, has no
     quorum, or is still being counted. Counting continues after the response, so call again.
     """
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        keys: builtins.float = ...,
-        bytes: builtins.float = ...,
-        version: builtins.float = ...,
-        writes: builtins.float = ...,
-        reads: builtins.float = ...,
-        exact: builtins.bool = ...,
+        shard: _builtins.int = ...,
+        keys: _builtins.float = ...,
+        bytes: _builtins.float = ...,
+        version: _builtins.float = ...,
+        writes: _builtins.float = ...,
+        reads: _builtins.float = ...,
+        exact: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "exact", b"exact", "keys", b"keys", "reads", b"reads", "shard", b"shard", "version", b"version", "writes", b"writes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "exact", b"exact", "keys", b"keys", "reads", b"reads", "shard", b"shard", "version", b"version", "writes", b"writes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ShardStats = ShardStats
+Global___ShardStats: _TypeAlias = ShardStats  # noqa: Y015
 
-@typing.final
-class GetRingRequest(google.protobuf.message.Message):
+@_typing.final
+class GetRingRequest(_message.Message):
     """Requests the leader of each shard."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRingRequest = GetRingRequest
+Global___GetRingRequest: _TypeAlias = GetRingRequest  # noqa: Y015
 
-@typing.final
-class GetRingResponse(google.protobuf.message.Message):
+@_typing.final
+class GetRingResponse(_message.Message):
     """The responding node's view of the shards and their leaders."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EPOCH_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    PLACEMENTS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    CLUSTER_VERSION_FIELD_NUMBER: builtins.int
-    epoch: builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    PLACEMENTS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    CLUSTER_VERSION_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
     """Increases whenever the nodes, the shard count or the replica placement change. A leader change
     does not increase it. In REST: a JSON string.
     """
-    shards: builtins.int
+    shards: _builtins.int
     """The number of shards, which can grow or shrink with a new epoch. A key's shard is
     `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers the key's UTF-8 bytes and the
     product is an unsigned 128-bit integer. With `key_groups`, the hash covers only the key's group.
     """
-    cluster_version: builtins.int
+    cluster_version: _builtins.int
     """The cluster version, which all nodes support. Releases up to 0.2.0 report 0."""
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RingNode]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RingNode]:
         """The cluster's nodes, ordered by id."""
 
-    @property
-    def placements(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RingShard]:
+    @_builtins.property
+    def placements(self) -> _containers.RepeatedCompositeFieldContainer[Global___RingShard]:
         """All shards, ordered by number."""
 
-    @property
-    def key_groups(self) -> global___KeyGroups:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroups:
         """The rule that keeps related keys in one shard. Absent if whole keys are hashed. A client that
         ignores the rule still works, because nodes forward requests.
         """
@@ -2455,165 +2753,184 @@ class GetRingResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        epoch: builtins.int = ...,
-        shards: builtins.int = ...,
-        nodes: collections.abc.Iterable[global___RingNode] | None = ...,
-        placements: collections.abc.Iterable[global___RingShard] | None = ...,
-        key_groups: global___KeyGroups | None = ...,
-        cluster_version: builtins.int = ...,
+        epoch: _builtins.int = ...,
+        shards: _builtins.int = ...,
+        nodes: _abc.Iterable[Global___RingNode] | None = ...,
+        placements: _abc.Iterable[Global___RingShard] | None = ...,
+        key_groups: Global___KeyGroups | None = ...,
+        cluster_version: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cluster_version", b"cluster_version", "epoch", b"epoch", "key_groups", b"key_groups", "nodes", b"nodes", "placements", b"placements", "shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key_groups", b"key_groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_version", b"cluster_version", "epoch", b"epoch", "key_groups", b"key_groups", "nodes", b"nodes", "placements", b"placements", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetRingResponse = GetRingResponse
+Global___GetRingResponse: _TypeAlias = GetRingResponse  # noqa: Y015
 
-@typing.final
-class KeyGroups(google.protobuf.message.Message):
+@_typing.final
+class KeyGroups(_message.Message):
     """The rule that assigns keys to groups. A key's group is the part before its `segments`-th
     delimiter, or the whole key if it has fewer delimiters. All keys of a group are in one shard.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELIMITER_FIELD_NUMBER: builtins.int
-    SEGMENTS_FIELD_NUMBER: builtins.int
-    delimiter: builtins.str
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    delimiter: _builtins.str
     """One ASCII punctuation character, such as `/`."""
-    segments: builtins.int
+    segments: _builtins.int
     """The number of leading segments that name the group, from 1 to 16."""
     def __init__(
         self,
         *,
-        delimiter: builtins.str = ...,
-        segments: builtins.int = ...,
+        delimiter: _builtins.str = ...,
+        segments: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "segments", b"segments"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delimiter", b"delimiter", "segments", b"segments"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeyGroups = KeyGroups
+Global___KeyGroups: _TypeAlias = KeyGroups  # noqa: Y015
 
-@typing.final
-class RingNode(google.protobuf.message.Message):
+@_typing.final
+class RingNode(_message.Message):
     """One node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    UP_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    UP_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    address: builtins.str
+    address: _builtins.str
     """The node's advertised gRPC address, as host:port."""
-    up: builtins.bool
+    up: _builtins.bool
     """Whether the responding node can reach this node."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        address: builtins.str = ...,
-        up: builtins.bool = ...,
+        id: _builtins.str = ...,
+        address: _builtins.str = ...,
+        up: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "id", b"id", "up", b"up"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "id", b"id", "up", b"up"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RingNode = RingNode
+Global___RingNode: _TypeAlias = RingNode  # noqa: Y015
 
-@typing.final
-class RingShard(google.protobuf.message.Message):
+@_typing.final
+class RingShard(_message.Message):
     """The placement of one shard."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    LEADER_FIELD_NUMBER: builtins.int
-    REPLICAS_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number, from 0."""
-    leader: builtins.int
+    leader: _builtins.int
     """The shard's leader, as an index into `nodes`. Absent if no leader is known."""
-    @property
-    def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The nodes that hold a replica, as indexes into `nodes`."""
 
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        leader: builtins.int | None = ...,
-        replicas: collections.abc.Iterable[builtins.int] | None = ...,
+        shard: _builtins.int = ...,
+        leader: _builtins.int | None = ...,
+        replicas: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_leader", b"_leader", "leader", b"leader"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_leader", b"_leader", "leader", b"leader", "replicas", b"replicas", "shard", b"shard"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_leader", b"_leader"]) -> typing.Literal["leader"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_leader", b"_leader", "leader", b"leader"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader", b"_leader", "leader", b"leader", "replicas", b"replicas", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__leader: _TypeAlias = _typing.Literal["leader"]  # noqa: Y015
+    _WhichOneofArgType__leader: _TypeAlias = _typing.Literal["_leader", b"_leader"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leader) -> _WhichOneofReturnType__leader | None: ...
 
-global___RingShard = RingShard
+Global___RingShard: _TypeAlias = RingShard  # noqa: Y015
 
-@typing.final
-class MembershipTest(google.protobuf.message.Message):
+@_typing.final
+class MembershipTest(_message.Message):
     """A test for membership in an array. Values compare as in FieldTest. A missing part and a raw value
     fail both tests.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POINTER_FIELD_NUMBER: builtins.int
-    CONTAINS_FIELD_NUMBER: builtins.int
-    ONE_OF_FIELD_NUMBER: builtins.int
-    CONTAINS_ANY_FIELD_NUMBER: builtins.int
-    pointer: builtins.str
+    POINTER_FIELD_NUMBER: _builtins.int
+    CONTAINS_FIELD_NUMBER: _builtins.int
+    ONE_OF_FIELD_NUMBER: _builtins.int
+    CONTAINS_ANY_FIELD_NUMBER: _builtins.int
+    pointer: _builtins.str
     """The part, as a JSON Pointer such as `/tags`. Empty for the whole document."""
-    contains: builtins.str
+    contains: _builtins.str
     """The part is an array with an element that equals this JSON text."""
-    one_of: builtins.str
+    one_of: _builtins.str
     """The part equals an element of this JSON array, such as `["open","paid"]`."""
-    contains_any: builtins.str
+    contains_any: _builtins.str
     """The part is an array that shares an element with this JSON array, such as `["gift","rush"]`.
     Needs cluster version 6.
     """
     def __init__(
         self,
         *,
-        pointer: builtins.str = ...,
-        contains: builtins.str = ...,
-        one_of: builtins.str = ...,
-        contains_any: builtins.str = ...,
+        pointer: _builtins.str = ...,
+        contains: _builtins.str = ...,
+        one_of: _builtins.str = ...,
+        contains_any: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["contains", b"contains", "contains_any", b"contains_any", "one_of", b"one_of", "test", b"test"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["contains", b"contains", "contains_any", b"contains_any", "one_of", b"one_of", "pointer", b"pointer", "test", b"test"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["contains", "one_of", "contains_any"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["contains", b"contains", "contains_any", b"contains_any", "one_of", b"one_of", "test", b"test"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contains", b"contains", "contains_any", b"contains_any", "one_of", b"one_of", "pointer", b"pointer", "test", b"test"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_test: _TypeAlias = _typing.Literal["contains", "one_of", "contains_any"]  # noqa: Y015
+    _WhichOneofArgType_test: _TypeAlias = _typing.Literal["test", b"test"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_test) -> _WhichOneofReturnType_test | None: ...
 
-global___MembershipTest = MembershipTest
+Global___MembershipTest: _TypeAlias = MembershipTest  # noqa: Y015
 
-@typing.final
-class QueryRequest(google.protobuf.message.Message):
+@_typing.final
+class QueryRequest(_message.Message):
     """Reads or counts one page of a query."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    MEMBERSHIP_FIELD_NUMBER: builtins.int
-    ORDER_BY_FIELD_NUMBER: builtins.int
-    REVERSE_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    CONSISTENCY_FIELD_NUMBER: builtins.int
-    KEYS_ONLY_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    COUNT_ONLY_FIELD_NUMBER: builtins.int
-    EXPLAIN_FIELD_NUMBER: builtins.int
-    SORT_FIELD_NUMBER: builtins.int
-    IGNORE_CASE_FIELD_NUMBER: builtins.int
-    INDEX_FIELD_NUMBER: builtins.int
-    AS_TIME_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_FIELD_NUMBER: _builtins.int
+    ORDER_BY_FIELD_NUMBER: _builtins.int
+    REVERSE_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    KEYS_ONLY_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    COUNT_ONLY_FIELD_NUMBER: _builtins.int
+    EXPLAIN_FIELD_NUMBER: _builtins.int
+    SORT_FIELD_NUMBER: _builtins.int
+    IGNORE_CASE_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    AS_TIME_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The start of the key range, inclusive. If empty, the range has no lower bound."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The end of the key range, exclusive. If empty, the range has no upper bound."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """Restricts the range to keys with this prefix."""
-    order_by: builtins.str
+    order_by: _builtins.str
     """Orders the documents by the part at this JSON Pointer, and then by key. Types sort as missing,
     null, false, true, numbers, strings, arrays and objects. All arrays are ties, as are all objects,
     and strings that agree in their first 255 bytes.
@@ -2624,46 +2941,46 @@ class QueryRequest(google.protobuf.message.Message):
     still building. The user must be able to read all keys with the index's prefix, or all keys of
     its partition.
     """
-    reverse: builtins.bool
+    reverse: _builtins.bool
     """Return the documents in the opposite order, ties included. Defaults to false."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of items in the page, as in RangeRequest."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page; the key range, tests, order and `fields` must stay the
     same. A document whose ordered fields change between pages may be repeated or missed, unless
     `consistency` is CONSISTENCY_SNAPSHOT.
     """
-    consistency: global___Consistency.ValueType
+    consistency: Global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
-    keys_only: builtins.bool
+    keys_only: _builtins.bool
     """Omit the values. Defaults to false."""
-    count_only: builtins.bool
+    count_only: _builtins.bool
     """Return `count` instead of items. Add up the counts until `next_page_token` is empty. Cannot be
     combined with `limit`, `keys_only` or `fields`.
     """
-    explain: builtins.bool
+    explain: _builtins.bool
     """Also return how the page was read."""
-    index: builtins.str
+    index: _builtins.str
     """The name of the index to use. If empty, each shard chooses. The call returns FAILED_PRECONDITION
     if the index does not exist, is still building or cannot serve the query. Needs cluster version 5;
     see `query_version` in the response.
     """
-    @property
-    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+    @_builtins.property
+    def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Selects only the documents that pass all of these tests."""
 
-    @property
-    def membership(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MembershipTest]:
+    @_builtins.property
+    def membership(self) -> _containers.RepeatedCompositeFieldContainer[Global___MembershipTest]:
         """Selects only the documents that also pass all of these tests. An index on `each(POINTER)` serves
         `contains` and `contains_any`, and an index on the pointer itself serves `one_of`.
         """
 
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with these parts of it, as in RangeRequest."""
 
-    @property
-    def sort(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def sort(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Orders the documents by one to four distinct fields. Each is a JSON Pointer, with a leading `-`
         for descending order, such as `-/total`. Values sort as for `order_by`, which must not be set.
         Ties are in key order, in the direction of the last field.
@@ -2672,15 +2989,15 @@ class QueryRequest(google.protobuf.message.Message):
         as here or all in the opposite one. Needs cluster version 5; see `query_version` in the response.
         """
 
-    @property
-    def ignore_case(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def ignore_case(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The JSON Pointers whose strings the tests and the order compare after Unicode case folding. Each
         must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field. Needs
         cluster version 5; see `query_version` in the response.
         """
 
-    @property
-    def as_time(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def as_time(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The JSON Pointers whose RFC 3339 strings the tests and the order compare as instants, whatever
         their offset and precision. Each must appear in a test or in the order. An index on `time(POINTER)`
         serves such a field. Needs cluster version 6; see `query_version` in the response.
@@ -2689,165 +3006,178 @@ class QueryRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        prefix: builtins.str = ...,
-        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
-        membership: collections.abc.Iterable[global___MembershipTest] | None = ...,
-        order_by: builtins.str | None = ...,
-        reverse: builtins.bool = ...,
-        limit: builtins.int | None = ...,
-        page_token: builtins.str = ...,
-        consistency: global___Consistency.ValueType = ...,
-        keys_only: builtins.bool = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
-        count_only: builtins.bool = ...,
-        explain: builtins.bool = ...,
-        sort: collections.abc.Iterable[builtins.str] | None = ...,
-        ignore_case: collections.abc.Iterable[builtins.str] | None = ...,
-        index: builtins.str = ...,
-        as_time: collections.abc.Iterable[builtins.str] | None = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        filter: _abc.Iterable[Global___FieldTest] | None = ...,
+        membership: _abc.Iterable[Global___MembershipTest] | None = ...,
+        order_by: _builtins.str | None = ...,
+        reverse: _builtins.bool = ...,
+        limit: _builtins.int | None = ...,
+        page_token: _builtins.str = ...,
+        consistency: Global___Consistency.ValueType = ...,
+        keys_only: _builtins.bool = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
+        count_only: _builtins.bool = ...,
+        explain: _builtins.bool = ...,
+        sort: _abc.Iterable[_builtins.str] | None = ...,
+        ignore_case: _abc.Iterable[_builtins.str] | None = ...,
+        index: _builtins.str = ...,
+        as_time: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "limit", b"limit", "order_by", b"order_by"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "as_time", b"as_time", "consistency", b"consistency", "count_only", b"count_only", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "ignore_case", b"ignore_case", "index", b"index", "keys_only", b"keys_only", "limit", b"limit", "membership", b"membership", "order_by", b"order_by", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "sort", b"sort", "start_key", b"start_key"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_order_by", b"_order_by"]) -> typing.Literal["order_by"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "limit", b"limit", "order_by", b"order_by"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "as_time", b"as_time", "consistency", b"consistency", "count_only", b"count_only", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "ignore_case", b"ignore_case", "index", b"index", "keys_only", b"keys_only", "limit", b"limit", "membership", b"membership", "order_by", b"order_by", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "sort", b"sort", "start_key", b"start_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    _WhichOneofReturnType__order_by: _TypeAlias = _typing.Literal["order_by"]  # noqa: Y015
+    _WhichOneofArgType__order_by: _TypeAlias = _typing.Literal["_order_by", b"_order_by"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__order_by) -> _WhichOneofReturnType__order_by | None: ...
 
-global___QueryRequest = QueryRequest
+Global___QueryRequest: _TypeAlias = QueryRequest  # noqa: Y015
 
-@typing.final
-class QueryResponse(google.protobuf.message.Message):
+@_typing.final
+class QueryResponse(_message.Message):
     """One page of a query."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ITEMS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    PLAN_FIELD_NUMBER: builtins.int
-    QUERY_VERSION_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    ITEMS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    PLAN_FIELD_NUMBER: _builtins.int
+    QUERY_VERSION_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """An opaque token for the next page, valid only for the same query. Empty on the last page. A page
     may be empty and still have a token.
     """
-    count: builtins.int
+    count: _builtins.int
     """The number of matching documents in this page. In REST: a JSON string."""
-    query_version: builtins.int
+    query_version: _builtins.int
     """At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
     those fields and returns 0, so a client that has set one of them must then discard the response.
     Likewise, it is at least 3 if the node supports `as_time`.
     """
-    @property
-    def items(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Item]:
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Item]:
         """The matching documents, in the requested order."""
 
-    @property
-    def plan(self) -> global___QueryPlan:
+    @_builtins.property
+    def plan(self) -> Global___QueryPlan:
         """How the page was read. Set if the request had `explain`."""
 
     def __init__(
         self,
         *,
-        items: collections.abc.Iterable[global___Item] | None = ...,
-        next_page_token: builtins.str = ...,
-        count: builtins.int = ...,
-        plan: global___QueryPlan | None = ...,
-        query_version: builtins.int = ...,
+        items: _abc.Iterable[Global___Item] | None = ...,
+        next_page_token: _builtins.str = ...,
+        count: _builtins.int = ...,
+        plan: Global___QueryPlan | None = ...,
+        query_version: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["plan", b"plan"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["count", b"count", "items", b"items", "next_page_token", b"next_page_token", "plan", b"plan", "query_version", b"query_version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "items", b"items", "next_page_token", b"next_page_token", "plan", b"plan", "query_version", b"query_version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___QueryResponse = QueryResponse
+Global___QueryResponse: _TypeAlias = QueryResponse  # noqa: Y015
 
-@typing.final
-class QueryPlan(google.protobuf.message.Message):
+@_typing.final
+class QueryPlan(_message.Message):
     """How one page of a query was read. Each shard chooses its plan independently, so some shards may use
     an index while others scan. The counters cover only keys that the user may read.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INDEXES_FIELD_NUMBER: builtins.int
-    SHARDS_READ_FIELD_NUMBER: builtins.int
-    SHARDS_SCANNED_FIELD_NUMBER: builtins.int
-    SCAN_REASON_FIELD_NUMBER: builtins.int
-    ROWS_EXAMINED_FIELD_NUMBER: builtins.int
-    ENTRIES_EXAMINED_FIELD_NUMBER: builtins.int
-    ROWS_SKIPPED_FIELD_NUMBER: builtins.int
-    ADVICE_FIELD_NUMBER: builtins.int
-    shards_read: builtins.int
+    INDEXES_FIELD_NUMBER: _builtins.int
+    SHARDS_READ_FIELD_NUMBER: _builtins.int
+    SHARDS_SCANNED_FIELD_NUMBER: _builtins.int
+    SCAN_REASON_FIELD_NUMBER: _builtins.int
+    ROWS_EXAMINED_FIELD_NUMBER: _builtins.int
+    ENTRIES_EXAMINED_FIELD_NUMBER: _builtins.int
+    ROWS_SKIPPED_FIELD_NUMBER: _builtins.int
+    ADVICE_FIELD_NUMBER: _builtins.int
+    shards_read: _builtins.int
     """The number of shards that were read."""
-    shards_scanned: builtins.int
+    shards_scanned: _builtins.int
     """The number of those shards that scanned the key range instead of using an index."""
-    scan_reason: builtins.str
+    scan_reason: _builtins.str
     """Why a shard used no index. Empty if `shards_scanned` is 0."""
-    rows_examined: builtins.int
+    rows_examined: _builtins.int
     """The number of documents that were read to produce the page. In REST: a JSON string."""
-    entries_examined: builtins.int
+    entries_examined: _builtins.int
     """The number of index entries that were read, including those read to choose the plan. In REST: a
     JSON string.
     """
-    rows_skipped: builtins.int
+    rows_skipped: _builtins.int
     """The number of deleted, expired or overwritten rows that were skipped. Compaction removes such
     rows. In REST: a JSON string.
     """
-    advice: builtins.str
+    advice: _builtins.str
     """The command that creates an index for this query. Empty if no shard scanned, or if no new index
     would help.
     """
-    @property
-    def indexes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the indexes that were used."""
 
     def __init__(
         self,
         *,
-        indexes: collections.abc.Iterable[builtins.str] | None = ...,
-        shards_read: builtins.int = ...,
-        shards_scanned: builtins.int = ...,
-        scan_reason: builtins.str = ...,
-        rows_examined: builtins.int = ...,
-        entries_examined: builtins.int = ...,
-        rows_skipped: builtins.int = ...,
-        advice: builtins.str = ...,
+        indexes: _abc.Iterable[_builtins.str] | None = ...,
+        shards_read: _builtins.int = ...,
+        shards_scanned: _builtins.int = ...,
+        scan_reason: _builtins.str = ...,
+        rows_examined: _builtins.int = ...,
+        entries_examined: _builtins.int = ...,
+        rows_skipped: _builtins.int = ...,
+        advice: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["advice", b"advice", "entries_examined", b"entries_examined", "indexes", b"indexes", "rows_examined", b"rows_examined", "rows_skipped", b"rows_skipped", "scan_reason", b"scan_reason", "shards_read", b"shards_read", "shards_scanned", b"shards_scanned"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "entries_examined", b"entries_examined", "indexes", b"indexes", "rows_examined", b"rows_examined", "rows_skipped", b"rows_skipped", "scan_reason", b"scan_reason", "shards_read", b"shards_read", "shards_scanned", b"shards_scanned"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___QueryPlan = QueryPlan
+Global___QueryPlan: _TypeAlias = QueryPlan  # noqa: Y015
 
-@typing.final
-class CreateIndexRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateIndexRequest(_message.Message):
     """Defines a secondary index. A cluster can have 64 indexes, of which at most 8 may cover one key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    SEGMENTS_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name: 1 to 64 ASCII letters, digits, `-` or `_`, not starting with `-`."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """The index covers the keys with this prefix, or all keys if it is empty."""
-    segments: builtins.int
+    segments: _builtins.int
     """If not 0, partitions the index by this many leading segments of the key. With 2, the keys of
     `tenants/acme/` form one partition. The index then serves only ranges within one partition, and
     omits keys that have fewer delimiters.
     """
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments` or `pattern`."""
-    pattern: builtins.str
+    pattern: _builtins.str
     """The index covers the keys that start with this pattern, in which a segment `*` stands for any one
     segment, as in `tenants/*/orders/`. Each matching prefix is a partition. Cannot be combined with
     `prefix` or `segments`. Needs cluster version 6, which a client must check first, because an
     older node would ignore the field and index all keys.
     """
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
         one of these expressions, which need cluster version 5: `-/total` is in descending order,
         `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
@@ -2858,712 +3188,825 @@ class CreateIndexRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        prefix: builtins.str = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
-        segments: builtins.int = ...,
-        delimiter: builtins.str = ...,
-        pattern: builtins.str = ...,
+        name: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
+        segments: _builtins.int = ...,
+        delimiter: _builtins.str = ...,
+        pattern: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "fields", b"fields", "name", b"name", "pattern", b"pattern", "prefix", b"prefix", "segments", b"segments"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delimiter", b"delimiter", "fields", b"fields", "name", b"name", "pattern", b"pattern", "prefix", b"prefix", "segments", b"segments"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateIndexRequest = CreateIndexRequest
+Global___CreateIndexRequest: _TypeAlias = CreateIndexRequest  # noqa: Y015
 
-@typing.final
-class CreateIndexResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateIndexResponse(_message.Message):
     """The outcome of a CreateIndex."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INDEX_FIELD_NUMBER: builtins.int
-    CREATED_FIELD_NUMBER: builtins.int
-    WARNING_FIELD_NUMBER: builtins.int
-    created: builtins.bool
+    INDEX_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    created: _builtins.bool
     """False if the index already existed."""
-    warning: builtins.str
+    warning: _builtins.str
     """Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty."""
-    @property
-    def index(self) -> global___Index:
+    @_builtins.property
+    def index(self) -> Global___Index:
         """The index, with the progress of its build."""
 
     def __init__(
         self,
         *,
-        index: global___Index | None = ...,
-        created: builtins.bool = ...,
-        warning: builtins.str = ...,
+        index: Global___Index | None = ...,
+        created: _builtins.bool = ...,
+        warning: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["index", b"index"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created", "index", b"index", "warning", b"warning"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["index", b"index"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created", "index", b"index", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateIndexResponse = CreateIndexResponse
+Global___CreateIndexResponse: _TypeAlias = CreateIndexResponse  # noqa: Y015
 
-@typing.final
-class Index(google.protobuf.message.Message):
+@_typing.final
+class Index(_message.Message):
     """A secondary index, with the progress of its build, its size and its use."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    SEGMENTS_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    READY_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    SHARDS_READY_FIELD_NUMBER: builtins.int
-    SHARDS_UNAVAILABLE_FIELD_NUMBER: builtins.int
-    DOCUMENTS_BACKFILLED_FIELD_NUMBER: builtins.int
-    SIZE_BYTES_FIELD_NUMBER: builtins.int
-    READS_FIELD_NUMBER: builtins.int
-    LAST_READ_MS_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    SHARDS_READY_FIELD_NUMBER: _builtins.int
+    SHARDS_UNAVAILABLE_FIELD_NUMBER: _builtins.int
+    DOCUMENTS_BACKFILLED_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    READS_FIELD_NUMBER: _builtins.int
+    LAST_READ_MS_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """The prefix of the keys that the index covers."""
-    segments: builtins.int
+    segments: _builtins.int
     """The number of leading key segments that name a partition, or 0 if the index has no partitions."""
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """The character that ends a segment. Empty if `segments` is 0."""
-    ready: builtins.bool
+    ready: _builtins.bool
     """True if every shard has reported that its build is complete."""
-    shards: builtins.int
+    shards: _builtins.int
     """The number of shards."""
-    shards_ready: builtins.int
+    shards_ready: _builtins.int
     """The number of shards whose build is complete."""
-    shards_unavailable: builtins.int
+    shards_unavailable: _builtins.int
     """The number of shards that did not respond, and whose progress is therefore unknown."""
-    documents_backfilled: builtins.int
+    documents_backfilled: _builtins.int
     """The number of existing documents that the build has indexed. Later writes do not change it. In
     REST: a JSON string.
     """
-    size_bytes: builtins.int
+    size_bytes: _builtins.int
     """The estimated size of the index in one replica of each shard. Absent if a shard did not respond.
     Only ListIndexes sets this field and the next two. They need cluster version 5, and either the
     admin permission or read permission on all keys with `prefix`. In REST: a JSON string.
     """
-    reads: builtins.int
+    reads: _builtins.int
     """The number of pages that the nodes have read from the index, each node since it started. Absent if
     a node did not respond. In REST: a JSON string.
     """
-    last_read_ms: builtins.int
+    last_read_ms: _builtins.int
     """When a responding node last read from the index, in milliseconds since the Unix epoch. Absent if
     none has since it started. In REST: a JSON string.
     """
-    pattern: builtins.str
+    pattern: _builtins.str
     """The pattern of the keys that the index covers, if it has one. `prefix` is then the text before the
     first wildcard, and `segments` is the number of segments in the pattern.
     """
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The indexed fields, as in CreateIndexRequest."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        prefix: builtins.str = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
-        segments: builtins.int = ...,
-        delimiter: builtins.str = ...,
-        ready: builtins.bool = ...,
-        shards: builtins.int = ...,
-        shards_ready: builtins.int = ...,
-        shards_unavailable: builtins.int = ...,
-        documents_backfilled: builtins.int = ...,
-        size_bytes: builtins.int | None = ...,
-        reads: builtins.int | None = ...,
-        last_read_ms: builtins.int | None = ...,
-        pattern: builtins.str = ...,
+        name: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
+        segments: _builtins.int = ...,
+        delimiter: _builtins.str = ...,
+        ready: _builtins.bool = ...,
+        shards: _builtins.int = ...,
+        shards_ready: _builtins.int = ...,
+        shards_unavailable: _builtins.int = ...,
+        documents_backfilled: _builtins.int = ...,
+        size_bytes: _builtins.int | None = ...,
+        reads: _builtins.int | None = ...,
+        last_read_ms: _builtins.int | None = ...,
+        pattern: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "last_read_ms", b"last_read_ms", "reads", b"reads", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "delimiter", b"delimiter", "documents_backfilled", b"documents_backfilled", "fields", b"fields", "last_read_ms", b"last_read_ms", "name", b"name", "pattern", b"pattern", "prefix", b"prefix", "reads", b"reads", "ready", b"ready", "segments", b"segments", "shards", b"shards", "shards_ready", b"shards_ready", "shards_unavailable", b"shards_unavailable", "size_bytes", b"size_bytes"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_last_read_ms", b"_last_read_ms"]) -> typing.Literal["last_read_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_reads", b"_reads"]) -> typing.Literal["reads"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_size_bytes", b"_size_bytes"]) -> typing.Literal["size_bytes"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "last_read_ms", b"last_read_ms", "reads", b"reads", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "delimiter", b"delimiter", "documents_backfilled", b"documents_backfilled", "fields", b"fields", "last_read_ms", b"last_read_ms", "name", b"name", "pattern", b"pattern", "prefix", b"prefix", "reads", b"reads", "ready", b"ready", "segments", b"segments", "shards", b"shards", "shards_ready", b"shards_ready", "shards_unavailable", b"shards_unavailable", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__last_read_ms: _TypeAlias = _typing.Literal["last_read_ms"]  # noqa: Y015
+    _WhichOneofArgType__last_read_ms: _TypeAlias = _typing.Literal["_last_read_ms", b"_last_read_ms"]  # noqa: Y015
+    _WhichOneofReturnType__reads: _TypeAlias = _typing.Literal["reads"]  # noqa: Y015
+    _WhichOneofArgType__reads: _TypeAlias = _typing.Literal["_reads", b"_reads"]  # noqa: Y015
+    _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
+    _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_read_ms) -> _WhichOneofReturnType__last_read_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__reads) -> _WhichOneofReturnType__reads | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__size_bytes) -> _WhichOneofReturnType__size_bytes | None: ...
 
-global___Index = Index
+Global___Index: _TypeAlias = Index  # noqa: Y015
 
-@typing.final
-class ListIndexesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListIndexesRequest(_message.Message):
     """Lists the indexes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListIndexesRequest = ListIndexesRequest
+Global___ListIndexesRequest: _TypeAlias = ListIndexesRequest  # noqa: Y015
 
-@typing.final
-class ListIndexesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListIndexesResponse(_message.Message):
     """The indexes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INDEXES_FIELD_NUMBER: builtins.int
-    @property
-    def indexes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Index]:
+    INDEXES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def indexes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Index]:
         """The indexes, in name order."""
 
     def __init__(
         self,
         *,
-        indexes: collections.abc.Iterable[global___Index] | None = ...,
+        indexes: _abc.Iterable[Global___Index] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["indexes", b"indexes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["indexes", b"indexes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListIndexesResponse = ListIndexesResponse
+Global___ListIndexesResponse: _TypeAlias = ListIndexesResponse  # noqa: Y015
 
-@typing.final
-class DropIndexRequest(google.protobuf.message.Message):
+@_typing.final
+class DropIndexRequest(_message.Message):
     """Drops an index."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The name."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DropIndexRequest = DropIndexRequest
+Global___DropIndexRequest: _TypeAlias = DropIndexRequest  # noqa: Y015
 
-@typing.final
-class DropIndexResponse(google.protobuf.message.Message):
+@_typing.final
+class DropIndexResponse(_message.Message):
     """The outcome of a DropIndex."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DROPPED_FIELD_NUMBER: builtins.int
-    dropped: builtins.bool
+    DROPPED_FIELD_NUMBER: _builtins.int
+    dropped: _builtins.bool
     """False if there was no such index."""
     def __init__(
         self,
         *,
-        dropped: builtins.bool = ...,
+        dropped: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["dropped", b"dropped"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dropped", b"dropped"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DropIndexResponse = DropIndexResponse
+Global___DropIndexResponse: _TypeAlias = DropIndexResponse  # noqa: Y015
 
-@typing.final
-class HistoryPolicy(google.protobuf.message.Message):
+@_typing.final
+class HistoryPolicy(_message.Message):
     """The limits and the state of the history of a prefix."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    VERSIONS_FIELD_NUMBER: builtins.int
-    KEEP_SECONDS_FIELD_NUMBER: builtins.int
-    READY_FIELD_NUMBER: builtins.int
-    EARLIEST_MS_FIELD_NUMBER: builtins.int
-    SIZE_BYTES_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    GRACE_UNTIL_MS_FIELD_NUMBER: builtins.int
-    CONSISTENT_SINCE_MS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    EARLIEST_MS_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    GRACE_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    CONSISTENT_SINCE_MS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix of the covered keys, or the text of `pattern` if the policy has one."""
-    versions: builtins.int
+    versions: _builtins.int
     """The number of versions that each key keeps, including the newest."""
-    keep_seconds: builtins.int
+    keep_seconds: _builtins.int
     """How long a version is kept after it was replaced or deleted, in seconds."""
-    ready: builtins.bool
+    ready: _builtins.bool
     """True once all shards have recorded the values that existed when the policy was created."""
-    earliest_ms: builtins.int
+    earliest_ms: _builtins.int
     """The earliest time that PlanRollback accepts, in milliseconds since 1970. Absent until the policy
     is ready.
     """
-    size_bytes: builtins.int
+    size_bytes: _builtins.int
     """The estimated size of one replica of the history. Absent if a shard did not respond, or if the
     user is no administrator and may not read the entire prefix.
     """
-    pattern: builtins.str
+    pattern: _builtins.str
     """The pattern of the covered keys. Empty if the policy has a prefix."""
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """The character that ends a segment of the pattern."""
-    grace_until_ms: builtins.int
+    grace_until_ms: _builtins.int
     """The time until which earlier, higher limits still apply, in milliseconds since 1970. Absent
     outside a grace period.
     """
-    consistent_since_ms: builtins.int
+    consistent_since_ms: _builtins.int
     """The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than `earliest_ms`
     if the history has versions from cluster version 6. Absent until the policy is ready, and below
     cluster version 7.
     """
-    revision: builtins.int
+    revision: _builtins.int
     """Identifies the policy's limits. With this value in the header `If-Match`, EnableHistory and
     DisableHistory fail with VERSION_MISMATCH if the policy has changed. In REST: a JSON string.
     """
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        versions: builtins.int = ...,
-        keep_seconds: builtins.int = ...,
-        ready: builtins.bool = ...,
-        earliest_ms: builtins.int | None = ...,
-        size_bytes: builtins.int | None = ...,
-        pattern: builtins.str = ...,
-        delimiter: builtins.str = ...,
-        grace_until_ms: builtins.int | None = ...,
-        consistent_since_ms: builtins.int | None = ...,
-        revision: builtins.int = ...,
+        prefix: _builtins.str = ...,
+        versions: _builtins.int = ...,
+        keep_seconds: _builtins.int = ...,
+        ready: _builtins.bool = ...,
+        earliest_ms: _builtins.int | None = ...,
+        size_bytes: _builtins.int | None = ...,
+        pattern: _builtins.str = ...,
+        delimiter: _builtins.str = ...,
+        grace_until_ms: _builtins.int | None = ...,
+        consistent_since_ms: _builtins.int | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "delimiter", b"delimiter", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "revision", b"revision", "size_bytes", b"size_bytes", "versions", b"versions"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_consistent_since_ms", b"_consistent_since_ms"]) -> typing.Literal["consistent_since_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_earliest_ms", b"_earliest_ms"]) -> typing.Literal["earliest_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_grace_until_ms", b"_grace_until_ms"]) -> typing.Literal["grace_until_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_size_bytes", b"_size_bytes"]) -> typing.Literal["size_bytes"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "delimiter", b"delimiter", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "revision", b"revision", "size_bytes", b"size_bytes", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__consistent_since_ms: _TypeAlias = _typing.Literal["consistent_since_ms"]  # noqa: Y015
+    _WhichOneofArgType__consistent_since_ms: _TypeAlias = _typing.Literal["_consistent_since_ms", b"_consistent_since_ms"]  # noqa: Y015
+    _WhichOneofReturnType__earliest_ms: _TypeAlias = _typing.Literal["earliest_ms"]  # noqa: Y015
+    _WhichOneofArgType__earliest_ms: _TypeAlias = _typing.Literal["_earliest_ms", b"_earliest_ms"]  # noqa: Y015
+    _WhichOneofReturnType__grace_until_ms: _TypeAlias = _typing.Literal["grace_until_ms"]  # noqa: Y015
+    _WhichOneofArgType__grace_until_ms: _TypeAlias = _typing.Literal["_grace_until_ms", b"_grace_until_ms"]  # noqa: Y015
+    _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
+    _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__consistent_since_ms) -> _WhichOneofReturnType__consistent_since_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__earliest_ms) -> _WhichOneofReturnType__earliest_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__grace_until_ms) -> _WhichOneofReturnType__grace_until_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__size_bytes) -> _WhichOneofReturnType__size_bytes | None: ...
 
-global___HistoryPolicy = HistoryPolicy
+Global___HistoryPolicy: _TypeAlias = HistoryPolicy  # noqa: Y015
 
-@typing.final
-class EnableHistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class EnableHistoryRequest(_message.Message):
     """Creates or changes a history policy."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    VERSIONS_FIELD_NUMBER: builtins.int
-    KEEP_SECONDS_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    GRACE_SECONDS_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    GRACE_SECONDS_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix of the keys to cover. Required without `pattern`; the empty prefix covers all keys."""
-    versions: builtins.int
+    versions: _builtins.int
     """The number of versions to keep for each key, from 2 to 250. Defaults to the policy's current
     value, or to 20.
     """
-    keep_seconds: builtins.int
+    keep_seconds: _builtins.int
     """How long to keep a replaced or deleted version, in seconds, at least 1. Defaults to the policy's
     current value, or to 90 days.
     """
-    pattern: builtins.str
+    pattern: _builtins.str
     """Covers the keys that match this pattern. A segment `*` stands for any one segment, as in
     `tenants/*/config/`. Needs cluster version 7.
     """
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`."""
-    grace_seconds: builtins.int
+    grace_seconds: _builtins.int
     """Delays the effect of a lower limit by this many seconds, during which another call can raise the
     limit again without a loss. Needs cluster version 7.
     """
     def __init__(
         self,
         *,
-        prefix: builtins.str | None = ...,
-        versions: builtins.int | None = ...,
-        keep_seconds: builtins.int | None = ...,
-        pattern: builtins.str = ...,
-        delimiter: builtins.str = ...,
-        grace_seconds: builtins.int = ...,
+        prefix: _builtins.str | None = ...,
+        versions: _builtins.int | None = ...,
+        keep_seconds: _builtins.int | None = ...,
+        pattern: _builtins.str = ...,
+        delimiter: _builtins.str = ...,
+        grace_seconds: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "delimiter", b"delimiter", "grace_seconds", b"grace_seconds", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_keep_seconds", b"_keep_seconds"]) -> typing.Literal["keep_seconds"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_versions", b"_versions"]) -> typing.Literal["versions"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "delimiter", b"delimiter", "grace_seconds", b"grace_seconds", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__keep_seconds: _TypeAlias = _typing.Literal["keep_seconds"]  # noqa: Y015
+    _WhichOneofArgType__keep_seconds: _TypeAlias = _typing.Literal["_keep_seconds", b"_keep_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    _WhichOneofReturnType__versions: _TypeAlias = _typing.Literal["versions"]  # noqa: Y015
+    _WhichOneofArgType__versions: _TypeAlias = _typing.Literal["_versions", b"_versions"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keep_seconds) -> _WhichOneofReturnType__keep_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__versions) -> _WhichOneofReturnType__versions | None: ...
 
-global___EnableHistoryRequest = EnableHistoryRequest
+Global___EnableHistoryRequest: _TypeAlias = EnableHistoryRequest  # noqa: Y015
 
-@typing.final
-class EnableHistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class EnableHistoryResponse(_message.Message):
     """The outcome of an EnableHistory."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POLICY_FIELD_NUMBER: builtins.int
-    CREATED_FIELD_NUMBER: builtins.int
-    WARNING_FIELD_NUMBER: builtins.int
-    created: builtins.bool
+    POLICY_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    created: _builtins.bool
     """False if the policy already existed."""
-    warning: builtins.str
+    warning: _builtins.str
     """Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty."""
-    @property
-    def policy(self) -> global___HistoryPolicy:
+    @_builtins.property
+    def policy(self) -> Global___HistoryPolicy:
         """The policy."""
 
     def __init__(
         self,
         *,
-        policy: global___HistoryPolicy | None = ...,
-        created: builtins.bool = ...,
-        warning: builtins.str = ...,
+        policy: Global___HistoryPolicy | None = ...,
+        created: _builtins.bool = ...,
+        warning: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["policy", b"policy"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created", "policy", b"policy", "warning", b"warning"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created", "policy", b"policy", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EnableHistoryResponse = EnableHistoryResponse
+Global___EnableHistoryResponse: _TypeAlias = EnableHistoryResponse  # noqa: Y015
 
-@typing.final
-class DisableHistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class DisableHistoryRequest(_message.Message):
     """Removes a history policy."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The policy's prefix. Required without `pattern`."""
-    pattern: builtins.str
+    pattern: _builtins.str
     """The policy's pattern."""
     def __init__(
         self,
         *,
-        prefix: builtins.str | None = ...,
-        pattern: builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        pattern: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "pattern", b"pattern", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___DisableHistoryRequest = DisableHistoryRequest
+Global___DisableHistoryRequest: _TypeAlias = DisableHistoryRequest  # noqa: Y015
 
-@typing.final
-class DisableHistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class DisableHistoryResponse(_message.Message):
     """The outcome of a DisableHistory."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DISABLED_FIELD_NUMBER: builtins.int
-    disabled: builtins.bool
+    DISABLED_FIELD_NUMBER: _builtins.int
+    disabled: _builtins.bool
     """False if there was no such policy."""
     def __init__(
         self,
         *,
-        disabled: builtins.bool = ...,
+        disabled: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["disabled", b"disabled"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disabled", b"disabled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DisableHistoryResponse = DisableHistoryResponse
+Global___DisableHistoryResponse: _TypeAlias = DisableHistoryResponse  # noqa: Y015
 
-@typing.final
-class ListHistoryPoliciesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListHistoryPoliciesRequest(_message.Message):
     """Lists the history policies."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListHistoryPoliciesRequest = ListHistoryPoliciesRequest
+Global___ListHistoryPoliciesRequest: _TypeAlias = ListHistoryPoliciesRequest  # noqa: Y015
 
-@typing.final
-class ListHistoryPoliciesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListHistoryPoliciesResponse(_message.Message):
     """The history policies."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POLICIES_FIELD_NUMBER: builtins.int
-    @property
-    def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___HistoryPolicy]:
+    POLICIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[Global___HistoryPolicy]:
         """The policies, in prefix order."""
 
     def __init__(
         self,
         *,
-        policies: collections.abc.Iterable[global___HistoryPolicy] | None = ...,
+        policies: _abc.Iterable[Global___HistoryPolicy] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["policies", b"policies"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["policies", b"policies"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListHistoryPoliciesResponse = ListHistoryPoliciesResponse
+Global___ListHistoryPoliciesResponse: _TypeAlias = ListHistoryPoliciesResponse  # noqa: Y015
 
-@typing.final
-class KeyVersion(google.protobuf.message.Message):
+@_typing.final
+class KeyVersion(_message.Message):
     """One change of a key, and the value that it left."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    OPERATION_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    USER_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    PREVIOUS_VERSION_FIELD_NUMBER: builtins.int
-    TRUNCATED_FIELD_NUMBER: builtins.int
-    RESTORED_VERSION_FIELD_NUMBER: builtins.int
-    TOUCHED_TTL_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    OPERATION_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    PREVIOUS_VERSION_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    RESTORED_VERSION_FIELD_NUMBER: _builtins.int
+    TOUCHED_TTL_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    value: builtins.str
+    value: _builtins.str
     """JSON text."""
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """Arbitrary bytes. In REST: base64."""
-    version: builtins.int
+    version: _builtins.int
     """The version, which orders the key's changes. A removal has a version too."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """The TTL that the value had when it was written, in seconds."""
-    lease: builtins.int
+    lease: _builtins.int
     """The lease to which the value was attached."""
-    deleted: builtins.bool
+    deleted: _builtins.bool
     """True if the change removed the key."""
-    operation: global___HistoryOperation.ValueType
+    operation: Global___HistoryOperation.ValueType
     """The operation."""
-    time_ms: builtins.int
+    time_ms: _builtins.int
     """The time of the change, in milliseconds since 1970. From cluster version 7, all changes of a
     transaction have one time, which is not before that of any version that it read or replaced.
     """
-    user: builtins.str
+    user: _builtins.str
     """The authenticated user. Empty without authentication, and if no user made the change."""
-    comment: builtins.str
+    comment: _builtins.str
     """The write's comment."""
-    previous_version: builtins.int
+    previous_version: _builtins.int
     """The version before this one, if the history has it."""
-    truncated: builtins.bool
+    truncated: _builtins.bool
     """True for the oldest retained version, if earlier versions were trimmed or purged."""
-    restored_version: builtins.int
+    restored_version: _builtins.int
     """The version that a rollback of one key has restored."""
-    touched_ttl: builtins.int
+    touched_ttl: _builtins.int
     """The TTL that the last Touch gave the value, in place of `ttl` and `lease`; 0 means that the value
     became permanent. Absent if the value was not touched. In ReadAt, only touches until that time count.
     """
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        value: builtins.str = ...,
-        raw: builtins.bytes = ...,
-        version: builtins.int = ...,
-        ttl: builtins.int | None = ...,
-        lease: builtins.int | None = ...,
-        deleted: builtins.bool = ...,
-        operation: global___HistoryOperation.ValueType = ...,
-        time_ms: builtins.int = ...,
-        user: builtins.str = ...,
-        comment: builtins.str = ...,
-        previous_version: builtins.int | None = ...,
-        truncated: builtins.bool = ...,
-        restored_version: builtins.int | None = ...,
-        touched_ttl: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        raw: _builtins.bytes = ...,
+        version: _builtins.int = ...,
+        ttl: _builtins.int | None = ...,
+        lease: _builtins.int | None = ...,
+        deleted: _builtins.bool = ...,
+        operation: Global___HistoryOperation.ValueType = ...,
+        time_ms: _builtins.int = ...,
+        user: _builtins.str = ...,
+        comment: _builtins.str = ...,
+        previous_version: _builtins.int | None = ...,
+        truncated: _builtins.bool = ...,
+        restored_version: _builtins.int | None = ...,
+        touched_ttl: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_touched_ttl", b"_touched_ttl", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "touched_ttl", b"touched_ttl", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_touched_ttl", b"_touched_ttl", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "deleted", b"deleted", "key", b"key", "lease", b"lease", "operation", b"operation", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "time_ms", b"time_ms", "touched_ttl", b"touched_ttl", "truncated", b"truncated", "ttl", b"ttl", "user", b"user", "value", b"value", "version", b"version"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_previous_version", b"_previous_version"]) -> typing.Literal["previous_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_restored_version", b"_restored_version"]) -> typing.Literal["restored_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_touched_ttl", b"_touched_ttl"]) -> typing.Literal["touched_ttl"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_touched_ttl", b"_touched_ttl", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "touched_ttl", b"touched_ttl", "ttl", b"ttl", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_touched_ttl", b"_touched_ttl", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "deleted", b"deleted", "key", b"key", "lease", b"lease", "operation", b"operation", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "time_ms", b"time_ms", "touched_ttl", b"touched_ttl", "truncated", b"truncated", "ttl", b"ttl", "user", b"user", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__previous_version: _TypeAlias = _typing.Literal["previous_version"]  # noqa: Y015
+    _WhichOneofArgType__previous_version: _TypeAlias = _typing.Literal["_previous_version", b"_previous_version"]  # noqa: Y015
+    _WhichOneofReturnType__restored_version: _TypeAlias = _typing.Literal["restored_version"]  # noqa: Y015
+    _WhichOneofArgType__restored_version: _TypeAlias = _typing.Literal["_restored_version", b"_restored_version"]  # noqa: Y015
+    _WhichOneofReturnType__touched_ttl: _TypeAlias = _typing.Literal["touched_ttl"]  # noqa: Y015
+    _WhichOneofArgType__touched_ttl: _TypeAlias = _typing.Literal["_touched_ttl", b"_touched_ttl"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    _WhichOneofReturnType_content: _TypeAlias = _typing.Literal["value", "raw"]  # noqa: Y015
+    _WhichOneofArgType_content: _TypeAlias = _typing.Literal["content", b"content"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__previous_version) -> _WhichOneofReturnType__previous_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__restored_version) -> _WhichOneofReturnType__restored_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__touched_ttl) -> _WhichOneofReturnType__touched_ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_content) -> _WhichOneofReturnType_content | None: ...
 
-global___KeyVersion = KeyVersion
+Global___KeyVersion: _TypeAlias = KeyVersion  # noqa: Y015
 
-@typing.final
-class ListVersionsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListVersionsRequest(_message.Message):
     """Reads versions. Exactly one of `key` and `prefix` must be set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    SINCE_MS_FIELD_NUMBER: builtins.int
-    DELETED_ONLY_FIELD_NUMBER: builtins.int
-    OMIT_VALUES_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    DELETED_ONLY_FIELD_NUMBER: _builtins.int
+    OMIT_VALUES_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """The prefix of the keys."""
-    since_ms: builtins.int
+    since_ms: _builtins.int
     """Omits the changes before this time, in milliseconds since 1970."""
-    deleted_only: builtins.bool
+    deleted_only: _builtins.bool
     """Returns only the newest version of each key, and only if that version removed the key."""
-    omit_values: builtins.bool
+    omit_values: _builtins.bool
     """Omits the values."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of versions in the page, from 1 to 1,000. Defaults to 100."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page."""
     def __init__(
         self,
         *,
-        key: builtins.str | None = ...,
-        prefix: builtins.str | None = ...,
-        since_ms: builtins.int | None = ...,
-        deleted_only: builtins.bool = ...,
-        omit_values: builtins.bool = ...,
-        limit: builtins.int | None = ...,
-        page_token: builtins.str = ...,
+        key: _builtins.str | None = ...,
+        prefix: _builtins.str | None = ...,
+        since_ms: _builtins.int | None = ...,
+        deleted_only: _builtins.bool = ...,
+        omit_values: _builtins.bool = ...,
+        limit: _builtins.int | None = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "_since_ms", b"_since_ms", "key", b"key", "limit", b"limit", "prefix", b"prefix", "since_ms", b"since_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "_since_ms", b"_since_ms", "deleted_only", b"deleted_only", "key", b"key", "limit", b"limit", "omit_values", b"omit_values", "page_token", b"page_token", "prefix", b"prefix", "since_ms", b"since_ms"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_since_ms", b"_since_ms"]) -> typing.Literal["since_ms"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "_since_ms", b"_since_ms", "key", b"key", "limit", b"limit", "prefix", b"prefix", "since_ms", b"since_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "_since_ms", b"_since_ms", "deleted_only", b"deleted_only", "key", b"key", "limit", b"limit", "omit_values", b"omit_values", "page_token", b"page_token", "prefix", b"prefix", "since_ms", b"since_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    _WhichOneofReturnType__since_ms: _TypeAlias = _typing.Literal["since_ms"]  # noqa: Y015
+    _WhichOneofArgType__since_ms: _TypeAlias = _typing.Literal["_since_ms", b"_since_ms"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__since_ms) -> _WhichOneofReturnType__since_ms | None: ...
 
-global___ListVersionsRequest = ListVersionsRequest
+Global___ListVersionsRequest: _TypeAlias = ListVersionsRequest  # noqa: Y015
 
-@typing.final
-class ListVersionsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListVersionsResponse(_message.Message):
     """One page of versions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSIONS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def versions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyVersion]:
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyVersion]:
         """The versions. A page can be short or empty although more pages follow."""
 
     def __init__(
         self,
         *,
-        versions: collections.abc.Iterable[global___KeyVersion] | None = ...,
-        next_page_token: builtins.str = ...,
+        versions: _abc.Iterable[Global___KeyVersion] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "versions", b"versions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListVersionsResponse = ListVersionsResponse
+Global___ListVersionsResponse: _TypeAlias = ListVersionsResponse  # noqa: Y015
 
-@typing.final
-class GetVersionRequest(google.protobuf.message.Message):
+@_typing.final
+class GetVersionRequest(_message.Message):
     """Reads one version of a key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    version: builtins.int
+    version: _builtins.int
     """The version."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        version: builtins.int = ...,
+        key: _builtins.str = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetVersionRequest = GetVersionRequest
+Global___GetVersionRequest: _TypeAlias = GetVersionRequest  # noqa: Y015
 
-@typing.final
-class GetVersionResponse(google.protobuf.message.Message):
+@_typing.final
+class GetVersionResponse(_message.Message):
     """One version of a key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    @property
-    def version(self) -> global___KeyVersion:
+    VERSION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def version(self) -> Global___KeyVersion:
         """The version and its value."""
 
     def __init__(
         self,
         *,
-        version: global___KeyVersion | None = ...,
+        version: Global___KeyVersion | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["version", b"version"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetVersionResponse = GetVersionResponse
+Global___GetVersionResponse: _TypeAlias = GetVersionResponse  # noqa: Y015
 
-@typing.final
-class ReadAtRequest(google.protobuf.message.Message):
+@_typing.final
+class ReadAtRequest(_message.Message):
     """Reads the state of a past time. Exactly one of `key` and `prefix` must be set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    OMIT_VALUES_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    OMIT_VALUES_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """The prefix of the keys. One policy must cover all of them."""
-    time_ms: builtins.int
+    time_ms: _builtins.int
     """The time, in milliseconds since 1970. The state includes the changes at exactly that time."""
-    start_key: builtins.str
+    start_key: _builtins.str
     """Omits the keys of the prefix that sort before this key."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """Omits this key and the later keys of the prefix. If empty, the range has no upper bound."""
-    omit_values: builtins.bool
+    omit_values: _builtins.bool
     """Omits the values."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of keys in the page, from 1 to 1,000. Defaults to 100."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page."""
     def __init__(
         self,
         *,
-        key: builtins.str | None = ...,
-        prefix: builtins.str | None = ...,
-        time_ms: builtins.int = ...,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        omit_values: builtins.bool = ...,
-        limit: builtins.int | None = ...,
-        page_token: builtins.str = ...,
+        key: _builtins.str | None = ...,
+        prefix: _builtins.str | None = ...,
+        time_ms: _builtins.int = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        omit_values: _builtins.bool = ...,
+        limit: _builtins.int | None = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "key", b"key", "limit", b"limit", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "end_key", b"end_key", "key", b"key", "limit", b"limit", "omit_values", b"omit_values", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key", "time_ms", b"time_ms"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "key", b"key", "limit", b"limit", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "end_key", b"end_key", "key", b"key", "limit", b"limit", "omit_values", b"omit_values", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___ReadAtRequest = ReadAtRequest
+Global___ReadAtRequest: _TypeAlias = ReadAtRequest  # noqa: Y015
 
-@typing.final
-class ReadAtResponse(google.protobuf.message.Message):
+@_typing.final
+class ReadAtResponse(_message.Message):
     """One page of a past state."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSIONS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    @property
-    def versions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyVersion]:
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyVersion]:
         """The version that each existing key had, in key order. A page can be short or empty although more
         pages follow.
         """
@@ -3571,107 +4014,125 @@ class ReadAtResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        versions: collections.abc.Iterable[global___KeyVersion] | None = ...,
-        next_page_token: builtins.str = ...,
+        versions: _abc.Iterable[Global___KeyVersion] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "versions", b"versions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReadAtResponse = ReadAtResponse
+Global___ReadAtResponse: _TypeAlias = ReadAtResponse  # noqa: Y015
 
-@typing.final
-class CountVersionsRequest(google.protobuf.message.Message):
+@_typing.final
+class CountVersionsRequest(_message.Message):
     """Selects past versions. Exactly one of `key`, `prefix` and `pattern` must be set. Without a limit,
     the call counts every version except the newest of each key.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    VERSIONS_FIELD_NUMBER: builtins.int
-    KEEP_SECONDS_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """The prefix of the keys."""
-    pattern: builtins.str
+    pattern: _builtins.str
     """The pattern of a policy."""
-    versions: builtins.int
+    versions: _builtins.int
     """Counts the versions that are beyond this limit; see EnableHistoryRequest."""
-    keep_seconds: builtins.int
+    keep_seconds: _builtins.int
     """Counts the versions that are beyond this limit; see EnableHistoryRequest."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page."""
     def __init__(
         self,
         *,
-        key: builtins.str | None = ...,
-        prefix: builtins.str | None = ...,
-        pattern: builtins.str = ...,
-        versions: builtins.int | None = ...,
-        keep_seconds: builtins.int | None = ...,
-        page_token: builtins.str = ...,
+        key: _builtins.str | None = ...,
+        prefix: _builtins.str | None = ...,
+        pattern: _builtins.str = ...,
+        versions: _builtins.int | None = ...,
+        keep_seconds: _builtins.int | None = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_key", b"_key", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "key", b"key", "prefix", b"prefix", "versions", b"versions"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_key", b"_key", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "key", b"key", "page_token", b"page_token", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_keep_seconds", b"_keep_seconds"]) -> typing.Literal["keep_seconds"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_versions", b"_versions"]) -> typing.Literal["versions"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_keep_seconds", b"_keep_seconds", "_key", b"_key", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "key", b"key", "prefix", b"prefix", "versions", b"versions"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keep_seconds", b"_keep_seconds", "_key", b"_key", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "key", b"key", "page_token", b"page_token", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__keep_seconds: _TypeAlias = _typing.Literal["keep_seconds"]  # noqa: Y015
+    _WhichOneofArgType__keep_seconds: _TypeAlias = _typing.Literal["_keep_seconds", b"_keep_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
+    _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    _WhichOneofReturnType__versions: _TypeAlias = _typing.Literal["versions"]  # noqa: Y015
+    _WhichOneofArgType__versions: _TypeAlias = _typing.Literal["_versions", b"_versions"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keep_seconds) -> _WhichOneofReturnType__keep_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__versions) -> _WhichOneofReturnType__versions | None: ...
 
-global___CountVersionsRequest = CountVersionsRequest
+Global___CountVersionsRequest: _TypeAlias = CountVersionsRequest  # noqa: Y015
 
-@typing.final
-class CountVersionsResponse(google.protobuf.message.Message):
+@_typing.final
+class CountVersionsResponse(_message.Message):
     """The counts of one page."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSIONS_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    versions: builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    versions: _builtins.int
     """The number of versions."""
-    keys: builtins.int
+    keys: _builtins.int
     """The number of keys that have such a version, or that a purge would remove because they are deleted."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """Empty on the last page."""
     def __init__(
         self,
         *,
-        versions: builtins.int = ...,
-        keys: builtins.int = ...,
-        next_page_token: builtins.str = ...,
+        versions: _builtins.int = ...,
+        keys: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["keys", b"keys", "next_page_token", b"next_page_token", "versions", b"versions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "next_page_token", b"next_page_token", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CountVersionsResponse = CountVersionsResponse
+Global___CountVersionsResponse: _TypeAlias = CountVersionsResponse  # noqa: Y015
 
-@typing.final
-class RollbackStep(google.protobuf.message.Message):
+@_typing.final
+class RollbackStep(_message.Message):
     """Returns one key to a past version."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    TO_VERSION_FIELD_NUMBER: builtins.int
-    IF_VERSION_FIELD_NUMBER: builtins.int
-    TTL_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    TO_VERSION_FIELD_NUMBER: _builtins.int
+    IF_VERSION_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    to_version: builtins.int
+    to_version: _builtins.int
     """The version to restore. Required. The key is deleted if that version removed it, or if this
     field is 0.
     """
-    if_version: builtins.int
+    if_version: _builtins.int
     """The version that the key must have now; 0 means that the key must not exist. Required."""
-    ttl: builtins.int
+    ttl: _builtins.int
     """Seconds until the restored value expires; 0 means never. If absent, the TTL that the version had
     last starts again. A version with a lease needs this field, unless the key is still attached to
     that lease.
@@ -3679,260 +4140,294 @@ class RollbackStep(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        to_version: builtins.int | None = ...,
-        if_version: builtins.int | None = ...,
-        ttl: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        to_version: _builtins.int | None = ...,
+        if_version: _builtins.int | None = ...,
+        ttl: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_to_version", b"_to_version", "_ttl", b"_ttl", "if_version", b"if_version", "to_version", b"to_version", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_to_version", b"_to_version", "_ttl", b"_ttl", "if_version", b"if_version", "key", b"key", "to_version", b"to_version", "ttl", b"ttl"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_to_version", b"_to_version"]) -> typing.Literal["to_version"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_to_version", b"_to_version", "_ttl", b"_ttl", "if_version", b"if_version", "to_version", b"to_version", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_version", b"_if_version", "_to_version", b"_to_version", "_ttl", b"_ttl", "if_version", b"if_version", "key", b"key", "to_version", b"to_version", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__if_version: _TypeAlias = _typing.Literal["if_version"]  # noqa: Y015
+    _WhichOneofArgType__if_version: _TypeAlias = _typing.Literal["_if_version", b"_if_version"]  # noqa: Y015
+    _WhichOneofReturnType__to_version: _TypeAlias = _typing.Literal["to_version"]  # noqa: Y015
+    _WhichOneofArgType__to_version: _TypeAlias = _typing.Literal["_to_version", b"_to_version"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__if_version) -> _WhichOneofReturnType__if_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__to_version) -> _WhichOneofReturnType__to_version | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
 
-global___RollbackStep = RollbackStep
+Global___RollbackStep: _TypeAlias = RollbackStep  # noqa: Y015
 
-@typing.final
-class PlanRollbackRequest(google.protobuf.message.Message):
+@_typing.final
+class PlanRollbackRequest(_message.Message):
     """Plans the rollback of a prefix."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    TIME_MS_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix of the keys. Required."""
-    time_ms: builtins.int
+    time_ms: _builtins.int
     """The time to return to, in milliseconds since 1970."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page."""
     def __init__(
         self,
         *,
-        prefix: builtins.str | None = ...,
-        time_ms: builtins.int = ...,
-        page_token: builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        time_ms: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "page_token", b"page_token", "prefix", b"prefix", "time_ms", b"time_ms"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "page_token", b"page_token", "prefix", b"prefix", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___PlanRollbackRequest = PlanRollbackRequest
+Global___PlanRollbackRequest: _TypeAlias = PlanRollbackRequest  # noqa: Y015
 
-@typing.final
-class PlanRollbackResponse(google.protobuf.message.Message):
+@_typing.final
+class PlanRollbackResponse(_message.Message):
     """One page of a rollback plan. It omits the keys that already have the value and the lifetime of
     that time.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STEPS_FIELD_NUMBER: builtins.int
-    UNREACHABLE_KEYS_FIELD_NUMBER: builtins.int
-    LEASED_KEYS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    APPROXIMATE_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    STEPS_FIELD_NUMBER: _builtins.int
+    UNREACHABLE_KEYS_FIELD_NUMBER: _builtins.int
+    LEASED_KEYS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    APPROXIMATE_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """Empty on the last page."""
-    approximate: builtins.bool
+    approximate: _builtins.bool
     """True if the time is before the policy's `consistent_since_ms`. The plan may then include only a
     part of a transaction that ran at about that time.
     """
-    @property
-    def steps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RollbackStep]:
+    @_builtins.property
+    def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___RollbackStep]:
         """The steps, in key order. `to_version` is 0 for a key that did not exist. `ttl` is the TTL that the
         key had at that time, and is absent or 0 if the key was permanent. Pass it on to Rollback.
         """
 
-    @property
-    def unreachable_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def unreachable_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The keys whose history does not reach that time, because versions were trimmed or purged. Deleted
         keys that a purge has removed entirely are represented by the purged prefix.
         """
 
-    @property
-    def leased_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def leased_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The changed keys that the plan leaves alone, because they had a lease then or have one now."""
 
     def __init__(
         self,
         *,
-        steps: collections.abc.Iterable[global___RollbackStep] | None = ...,
-        unreachable_keys: collections.abc.Iterable[builtins.str] | None = ...,
-        leased_keys: collections.abc.Iterable[builtins.str] | None = ...,
-        next_page_token: builtins.str = ...,
-        approximate: builtins.bool = ...,
+        steps: _abc.Iterable[Global___RollbackStep] | None = ...,
+        unreachable_keys: _abc.Iterable[_builtins.str] | None = ...,
+        leased_keys: _abc.Iterable[_builtins.str] | None = ...,
+        next_page_token: _builtins.str = ...,
+        approximate: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["approximate", b"approximate", "leased_keys", b"leased_keys", "next_page_token", b"next_page_token", "steps", b"steps", "unreachable_keys", b"unreachable_keys"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["approximate", b"approximate", "leased_keys", b"leased_keys", "next_page_token", b"next_page_token", "steps", b"steps", "unreachable_keys", b"unreachable_keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PlanRollbackResponse = PlanRollbackResponse
+Global___PlanRollbackResponse: _TypeAlias = PlanRollbackResponse  # noqa: Y015
 
-@typing.final
-class RollbackRequest(google.protobuf.message.Message):
+@_typing.final
+class RollbackRequest(_message.Message):
     """Rolls keys back atomically."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STEPS_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    REQUEST_ID_FIELD_NUMBER: builtins.int
-    comment: builtins.str
+    STEPS_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    comment: _builtins.str
     """A comment for the history; see PutRequest."""
-    request_id: builtins.str
+    request_id: _builtins.str
     """An idempotency key; see PutRequest."""
-    @property
-    def steps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RollbackStep]:
+    @_builtins.property
+    def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___RollbackStep]:
         """The steps, with different keys. The limits of a transaction apply to the restored values."""
 
     def __init__(
         self,
         *,
-        steps: collections.abc.Iterable[global___RollbackStep] | None = ...,
-        comment: builtins.str | None = ...,
-        request_id: builtins.str | None = ...,
+        steps: _abc.Iterable[Global___RollbackStep] | None = ...,
+        comment: _builtins.str | None = ...,
+        request_id: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id", "steps", b"steps"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id", "steps", b"steps"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__comment: _TypeAlias = _typing.Literal["comment"]  # noqa: Y015
+    _WhichOneofArgType__comment: _TypeAlias = _typing.Literal["_comment", b"_comment"]  # noqa: Y015
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__comment) -> _WhichOneofReturnType__comment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
 
-global___RollbackRequest = RollbackRequest
+Global___RollbackRequest: _TypeAlias = RollbackRequest  # noqa: Y015
 
-@typing.final
-class RollbackResponse(google.protobuf.message.Message):
+@_typing.final
+class RollbackResponse(_message.Message):
     """The outcome of a Rollback."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSIONS_FIELD_NUMBER: builtins.int
-    @property
-    def versions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def versions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The new version of each step's key, or 0 if the key is now absent."""
 
     def __init__(
         self,
         *,
-        versions: collections.abc.Iterable[builtins.int] | None = ...,
+        versions: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["versions", b"versions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RollbackResponse = RollbackResponse
+Global___RollbackResponse: _TypeAlias = RollbackResponse  # noqa: Y015
 
-@typing.final
-class PurgeHistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class PurgeHistoryRequest(_message.Message):
     """Purges history. Exactly one of `key` and `prefix` must be set."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """The prefix of the keys. One call purges a bounded number of keys, so repeat it until
     `next_page_token` is empty. Needs cluster version 7.
     """
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous call."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        prefix: builtins.str | None = ...,
-        page_token: builtins.str = ...,
+        key: _builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "key", b"key", "page_token", b"page_token", "prefix", b"prefix"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "key", b"key", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___PurgeHistoryRequest = PurgeHistoryRequest
+Global___PurgeHistoryRequest: _TypeAlias = PurgeHistoryRequest  # noqa: Y015
 
-@typing.final
-class PurgeHistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class PurgeHistoryResponse(_message.Message):
     """The outcome of a PurgeHistory."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PURGED_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    purged: builtins.int
+    PURGED_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    purged: _builtins.int
     """The number of past versions that were deleted."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """Empty once the entire prefix is purged."""
     def __init__(
         self,
         *,
-        purged: builtins.int = ...,
-        next_page_token: builtins.str = ...,
+        purged: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "purged", b"purged"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "purged", b"purged"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PurgeHistoryResponse = PurgeHistoryResponse
+Global___PurgeHistoryResponse: _TypeAlias = PurgeHistoryResponse  # noqa: Y015
 
-@typing.final
-class AggregateRequest(google.protobuf.message.Message):
+@_typing.final
+class AggregateRequest(_message.Message):
     """Selects documents as QueryRequest does, and names the fields to total."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_KEY_FIELD_NUMBER: builtins.int
-    END_KEY_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    FILTER_FIELD_NUMBER: builtins.int
-    MEMBERSHIP_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    GROUP_BY_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    CONSISTENCY_FIELD_NUMBER: builtins.int
-    EXPLAIN_FIELD_NUMBER: builtins.int
-    IGNORE_CASE_FIELD_NUMBER: builtins.int
-    AS_TIME_FIELD_NUMBER: builtins.int
-    INDEX_FIELD_NUMBER: builtins.int
-    start_key: builtins.str
+    START_KEY_FIELD_NUMBER: _builtins.int
+    END_KEY_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    FILTER_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    GROUP_BY_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    CONSISTENCY_FIELD_NUMBER: _builtins.int
+    EXPLAIN_FIELD_NUMBER: _builtins.int
+    IGNORE_CASE_FIELD_NUMBER: _builtins.int
+    AS_TIME_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    start_key: _builtins.str
     """The start of the key range, inclusive. If empty, the range has no lower bound."""
-    end_key: builtins.str
+    end_key: _builtins.str
     """The end of the key range, exclusive. If empty, the range has no upper bound."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """Restricts the range to keys with this prefix."""
-    group_by: builtins.str
+    group_by: _builtins.str
     """Groups the documents by the part at this JSON Pointer. Values that a filter considers equal form
     one group. More than 10,000 groups return INVALID_ARGUMENT with the reason LIMIT_EXCEEDED.
     """
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous response. The rest of the request must stay the same. A
     token carries the totals so far, so send it with POST in REST.
     """
-    consistency: global___Consistency.ValueType
+    consistency: Global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
-    explain: builtins.bool
+    explain: _builtins.bool
     """Also return how the documents were read."""
-    index: builtins.str
+    index: _builtins.str
     """The name of the index to use, as in QueryRequest."""
-    @property
-    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+    @_builtins.property
+    def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Selects only the documents that pass all of these tests."""
 
-    @property
-    def membership(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MembershipTest]:
+    @_builtins.property
+    def membership(self) -> _containers.RepeatedCompositeFieldContainer[Global___MembershipTest]:
         """Selects only the documents that also pass all of these tests."""
 
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The JSON Pointers of up to eight distinct fields to total. Without any, the call only counts."""
 
-    @property
-    def ignore_case(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def ignore_case(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """As in QueryRequest. It can also name `group_by`."""
 
-    @property
-    def as_time(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def as_time(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """As in QueryRequest. It can also name `group_by`, or one of `fields`, which then has the earliest
         and the latest time as its minimum and maximum.
         """
@@ -3940,198 +4435,223 @@ class AggregateRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        start_key: builtins.str = ...,
-        end_key: builtins.str = ...,
-        prefix: builtins.str = ...,
-        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
-        membership: collections.abc.Iterable[global___MembershipTest] | None = ...,
-        fields: collections.abc.Iterable[builtins.str] | None = ...,
-        group_by: builtins.str | None = ...,
-        page_token: builtins.str = ...,
-        consistency: global___Consistency.ValueType = ...,
-        explain: builtins.bool = ...,
-        ignore_case: collections.abc.Iterable[builtins.str] | None = ...,
-        as_time: collections.abc.Iterable[builtins.str] | None = ...,
-        index: builtins.str = ...,
+        start_key: _builtins.str = ...,
+        end_key: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        filter: _abc.Iterable[Global___FieldTest] | None = ...,
+        membership: _abc.Iterable[Global___MembershipTest] | None = ...,
+        fields: _abc.Iterable[_builtins.str] | None = ...,
+        group_by: _builtins.str | None = ...,
+        page_token: _builtins.str = ...,
+        consistency: Global___Consistency.ValueType = ...,
+        explain: _builtins.bool = ...,
+        ignore_case: _abc.Iterable[_builtins.str] | None = ...,
+        as_time: _abc.Iterable[_builtins.str] | None = ...,
+        index: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_group_by", b"_group_by", "group_by", b"group_by"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_group_by", b"_group_by", "as_time", b"as_time", "consistency", b"consistency", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "group_by", b"group_by", "ignore_case", b"ignore_case", "index", b"index", "membership", b"membership", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_group_by", b"_group_by"]) -> typing.Literal["group_by"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_group_by", b"_group_by", "group_by", b"group_by"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_group_by", b"_group_by", "as_time", b"as_time", "consistency", b"consistency", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "group_by", b"group_by", "ignore_case", b"ignore_case", "index", b"index", "membership", b"membership", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__group_by: _TypeAlias = _typing.Literal["group_by"]  # noqa: Y015
+    _WhichOneofArgType__group_by: _TypeAlias = _typing.Literal["_group_by", b"_group_by"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__group_by) -> _WhichOneofReturnType__group_by | None: ...
 
-global___AggregateRequest = AggregateRequest
+Global___AggregateRequest: _TypeAlias = AggregateRequest  # noqa: Y015
 
-@typing.final
-class AggregateResponse(google.protobuf.message.Message):
+@_typing.final
+class AggregateResponse(_message.Message):
     """Either the totals, or a token to continue with."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUPS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    PLAN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    GROUPS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    PLAN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """If not empty, the call has reached its work limit. Repeat it with this token."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___AggregateGroup]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___AggregateGroup]:
         """The totals of the entire range, ordered by the groups' values as in `order_by`. Only the last
         response has them. Without `group_by` there is exactly one group, even if no document matches.
         """
 
-    @property
-    def plan(self) -> global___QueryPlan:
+    @_builtins.property
+    def plan(self) -> Global___QueryPlan:
         """How this response's documents were read. Set if the request had `explain`."""
 
     def __init__(
         self,
         *,
-        groups: collections.abc.Iterable[global___AggregateGroup] | None = ...,
-        next_page_token: builtins.str = ...,
-        plan: global___QueryPlan | None = ...,
+        groups: _abc.Iterable[Global___AggregateGroup] | None = ...,
+        next_page_token: _builtins.str = ...,
+        plan: Global___QueryPlan | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["plan", b"plan"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["groups", b"groups", "next_page_token", b"next_page_token", "plan", b"plan"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["groups", b"groups", "next_page_token", b"next_page_token", "plan", b"plan"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AggregateResponse = AggregateResponse
+Global___AggregateResponse: _TypeAlias = AggregateResponse  # noqa: Y015
 
-@typing.final
-class AggregateGroup(google.protobuf.message.Message):
+@_typing.final
+class AggregateGroup(_message.Message):
     """The totals of the documents that share a value."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VALUE_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    FIELDS_FIELD_NUMBER: builtins.int
-    value: builtins.str
+    VALUE_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    FIELDS_FIELD_NUMBER: _builtins.int
+    value: _builtins.str
     """The value at `group_by`, as JSON text. Absent for the documents that lack the field, and without
     `group_by`.
     """
-    count: builtins.int
+    count: _builtins.int
     """The number of documents. In REST: a JSON string."""
-    @property
-    def fields(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTotals]:
+    @_builtins.property
+    def fields(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTotals]:
         """The totals, in the order of the request's `fields`."""
 
     def __init__(
         self,
         *,
-        value: builtins.str | None = ...,
-        count: builtins.int = ...,
-        fields: collections.abc.Iterable[global___FieldTotals] | None = ...,
+        value: _builtins.str | None = ...,
+        count: _builtins.int = ...,
+        fields: _abc.Iterable[Global___FieldTotals] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_value", b"_value", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_value", b"_value", "count", b"count", "fields", b"fields", "value", b"value"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_value", b"_value"]) -> typing.Literal["value"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_value", b"_value", "count", b"count", "fields", b"fields", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__value: _TypeAlias = _typing.Literal["value"]  # noqa: Y015
+    _WhichOneofArgType__value: _TypeAlias = _typing.Literal["_value", b"_value"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__value) -> _WhichOneofReturnType__value | None: ...
 
-global___AggregateGroup = AggregateGroup
+Global___AggregateGroup: _TypeAlias = AggregateGroup  # noqa: Y015
 
-@typing.final
-class FieldTotals(google.protobuf.message.Message):
+@_typing.final
+class FieldTotals(_message.Message):
     """The totals of one field in one group. Results are JSON text, so that decimals stay exact."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    POINTER_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    SKIPPED_FIELD_NUMBER: builtins.int
-    SUM_FIELD_NUMBER: builtins.int
-    MIN_FIELD_NUMBER: builtins.int
-    MAX_FIELD_NUMBER: builtins.int
-    AVERAGE_FIELD_NUMBER: builtins.int
-    pointer: builtins.str
+    POINTER_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
+    SUM_FIELD_NUMBER: _builtins.int
+    MIN_FIELD_NUMBER: _builtins.int
+    MAX_FIELD_NUMBER: _builtins.int
+    AVERAGE_FIELD_NUMBER: _builtins.int
+    pointer: _builtins.str
     """The field's JSON Pointer."""
-    count: builtins.int
+    count: _builtins.int
     """The number of values in the totals. In REST: a JSON string."""
-    skipped: builtins.int
+    skipped: _builtins.int
     """The number of documents that were left out, because the field is missing, or is not a number (with
     `as_time`: not a time). In REST: a JSON string.
     """
-    sum: builtins.str
+    sum: _builtins.str
     """The exact sum, which is `0` if `count` is 0. Absent with `as_time`."""
-    min: builtins.str
+    min: _builtins.str
     """The smallest value. Absent if `count` is 0."""
-    max: builtins.str
+    max: _builtins.str
     """The largest value. Absent if `count` is 0."""
-    average: builtins.str
+    average: _builtins.str
     """The sum divided by `count`, rounded half to even to 34 significant digits. Absent if `count` is 0,
     and with `as_time`.
     """
     def __init__(
         self,
         *,
-        pointer: builtins.str = ...,
-        count: builtins.int = ...,
-        skipped: builtins.int = ...,
-        sum: builtins.str | None = ...,
-        min: builtins.str | None = ...,
-        max: builtins.str | None = ...,
-        average: builtins.str | None = ...,
+        pointer: _builtins.str = ...,
+        count: _builtins.int = ...,
+        skipped: _builtins.int = ...,
+        sum: _builtins.str | None = ...,
+        min: _builtins.str | None = ...,
+        max: _builtins.str | None = ...,
+        average: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_average", b"_average", "_max", b"_max", "_min", b"_min", "_sum", b"_sum", "average", b"average", "max", b"max", "min", b"min", "sum", b"sum"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_average", b"_average", "_max", b"_max", "_min", b"_min", "_sum", b"_sum", "average", b"average", "count", b"count", "max", b"max", "min", b"min", "pointer", b"pointer", "skipped", b"skipped", "sum", b"sum"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_average", b"_average"]) -> typing.Literal["average"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max", b"_max"]) -> typing.Literal["max"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_min", b"_min"]) -> typing.Literal["min"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_sum", b"_sum"]) -> typing.Literal["sum"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_average", b"_average", "_max", b"_max", "_min", b"_min", "_sum", b"_sum", "average", b"average", "max", b"max", "min", b"min", "sum", b"sum"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_average", b"_average", "_max", b"_max", "_min", b"_min", "_sum", b"_sum", "average", b"average", "count", b"count", "max", b"max", "min", b"min", "pointer", b"pointer", "skipped", b"skipped", "sum", b"sum"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__average: _TypeAlias = _typing.Literal["average"]  # noqa: Y015
+    _WhichOneofArgType__average: _TypeAlias = _typing.Literal["_average", b"_average"]  # noqa: Y015
+    _WhichOneofReturnType__max: _TypeAlias = _typing.Literal["max"]  # noqa: Y015
+    _WhichOneofArgType__max: _TypeAlias = _typing.Literal["_max", b"_max"]  # noqa: Y015
+    _WhichOneofReturnType__min: _TypeAlias = _typing.Literal["min"]  # noqa: Y015
+    _WhichOneofArgType__min: _TypeAlias = _typing.Literal["_min", b"_min"]  # noqa: Y015
+    _WhichOneofReturnType__sum: _TypeAlias = _typing.Literal["sum"]  # noqa: Y015
+    _WhichOneofArgType__sum: _TypeAlias = _typing.Literal["_sum", b"_sum"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__average) -> _WhichOneofReturnType__average | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max) -> _WhichOneofReturnType__max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__min) -> _WhichOneofReturnType__min | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__sum) -> _WhichOneofReturnType__sum | None: ...
 
-global___FieldTotals = FieldTotals
+Global___FieldTotals: _TypeAlias = FieldTotals  # noqa: Y015
 
-@typing.final
-class GetUsageRequest(google.protobuf.message.Message):
+@_typing.final
+class GetUsageRequest(_message.Message):
     """Names a folder."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix whose keys to measure. Empty for all keys."""
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """The ASCII punctuation character that ends a folder's name. Defaults to `/`."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of folders to list, from 1 to 10,000. Defaults to 100."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        delimiter: builtins.str = ...,
-        limit: builtins.int | None = ...,
+        prefix: _builtins.str = ...,
+        delimiter: _builtins.str = ...,
+        limit: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "delimiter", b"delimiter", "limit", b"limit", "prefix", b"prefix"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "limit", b"limit"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "delimiter", b"delimiter", "limit", b"limit", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
 
-global___GetUsageRequest = GetUsageRequest
+Global___GetUsageRequest: _TypeAlias = GetUsageRequest  # noqa: Y015
 
-@typing.final
-class GetUsageResponse(google.protobuf.message.Message):
+@_typing.final
+class GetUsageResponse(_message.Message):
     """The size of a folder and of its parts. `folders`, `direct` and `other` add up to `total`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TOTAL_FIELD_NUMBER: builtins.int
-    FOLDERS_FIELD_NUMBER: builtins.int
-    DIRECT_FIELD_NUMBER: builtins.int
-    OTHER_FIELD_NUMBER: builtins.int
-    @property
-    def total(self) -> global___FolderUsage:
+    TOTAL_FIELD_NUMBER: _builtins.int
+    FOLDERS_FIELD_NUMBER: _builtins.int
+    DIRECT_FIELD_NUMBER: _builtins.int
+    OTHER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def total(self) -> Global___FolderUsage:
         """All keys with the prefix."""
 
-    @property
-    def folders(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FolderUsage]:
+    @_builtins.property
+    def folders(self) -> _containers.RepeatedCompositeFieldContainer[Global___FolderUsage]:
         """The largest folders directly below the prefix, by descending bytes."""
 
-    @property
-    def direct(self) -> global___FolderUsage:
+    @_builtins.property
+    def direct(self) -> Global___FolderUsage:
         """The keys that have no delimiter after the prefix."""
 
-    @property
-    def other(self) -> global___FolderUsage:
+    @_builtins.property
+    def other(self) -> Global___FolderUsage:
         """The keys that are in neither `folders` nor `direct`, because of `limit` or the call's work limit.
         Absent if there are none.
         """
@@ -4139,541 +4659,623 @@ class GetUsageResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        total: global___FolderUsage | None = ...,
-        folders: collections.abc.Iterable[global___FolderUsage] | None = ...,
-        direct: global___FolderUsage | None = ...,
-        other: global___FolderUsage | None = ...,
+        total: Global___FolderUsage | None = ...,
+        folders: _abc.Iterable[Global___FolderUsage] | None = ...,
+        direct: Global___FolderUsage | None = ...,
+        other: Global___FolderUsage | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["direct", b"direct", "other", b"other", "total", b"total"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["direct", b"direct", "folders", b"folders", "other", b"other", "total", b"total"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["direct", b"direct", "other", b"other", "total", b"total"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["direct", b"direct", "folders", b"folders", "other", b"other", "total", b"total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetUsageResponse = GetUsageResponse
+Global___GetUsageResponse: _TypeAlias = GetUsageResponse  # noqa: Y015
 
-@typing.final
-class FolderUsage(google.protobuf.message.Message):
+@_typing.final
+class FolderUsage(_message.Message):
     """The size of a set of keys."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    ESTIMATED_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    ESTIMATED_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix of the keys."""
-    keys: builtins.int
+    keys: _builtins.int
     """The number of keys. In REST: a JSON string."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The bytes of the keys and their current values, in one replica and before compression. In REST: a
     JSON string.
     """
-    estimated: builtins.bool
+    estimated: _builtins.bool
     """True if the numbers are estimates."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        keys: builtins.int = ...,
-        bytes: builtins.int = ...,
-        estimated: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        estimated: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "estimated", b"estimated", "keys", b"keys", "prefix", b"prefix"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "estimated", b"estimated", "keys", b"keys", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FolderUsage = FolderUsage
+Global___FolderUsage: _TypeAlias = FolderUsage  # noqa: Y015
 
-@typing.final
-class GetActivityRequest(google.protobuf.message.Message):
+@_typing.final
+class GetActivityRequest(_message.Message):
     """Selects the nodes whose requests to report."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LIMIT_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    limit: builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    limit: _builtins.int
     """The maximum number of keys and of users, from 1 to 100. Defaults to 10."""
-    node: builtins.str
+    node: _builtins.str
     """The id of the only node to include. Empty for all nodes."""
     def __init__(
         self,
         *,
-        limit: builtins.int | None = ...,
-        node: builtins.str = ...,
+        limit: _builtins.int | None = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit", "node", b"node"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "limit", b"limit"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "limit", b"limit", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
 
-global___GetActivityRequest = GetActivityRequest
+Global___GetActivityRequest: _TypeAlias = GetActivityRequest  # noqa: Y015
 
-@typing.final
-class GetActivityResponse(google.protobuf.message.Message):
+@_typing.final
+class GetActivityResponse(_message.Message):
     """The busiest keys and users. All rates are estimates."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    USERS_FIELD_NUMBER: builtins.int
-    WINDOW_SECONDS_FIELD_NUMBER: builtins.int
-    SILENT_NODES_FIELD_NUMBER: builtins.int
-    window_seconds: builtins.float
+    KEYS_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    WINDOW_SECONDS_FIELD_NUMBER: _builtins.int
+    SILENT_NODES_FIELD_NUMBER: _builtins.int
+    window_seconds: _builtins.float
     """The length of the period that the samples cover."""
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Activity]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___Activity]:
         """The busiest keys, by descending request rate. A range or a query counts for its prefix or start
         key.
         """
 
-    @property
-    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Activity]:
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___Activity]:
         """The busiest users, likewise. The name is empty for requests without a user."""
 
-    @property
-    def silent_nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def silent_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The ids of the nodes that did not respond, and whose requests are missing."""
 
     def __init__(
         self,
         *,
-        keys: collections.abc.Iterable[global___Activity] | None = ...,
-        users: collections.abc.Iterable[global___Activity] | None = ...,
-        window_seconds: builtins.float = ...,
-        silent_nodes: collections.abc.Iterable[builtins.str] | None = ...,
+        keys: _abc.Iterable[Global___Activity] | None = ...,
+        users: _abc.Iterable[Global___Activity] | None = ...,
+        window_seconds: _builtins.float = ...,
+        silent_nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["keys", b"keys", "silent_nodes", b"silent_nodes", "users", b"users", "window_seconds", b"window_seconds"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "silent_nodes", b"silent_nodes", "users", b"users", "window_seconds", b"window_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetActivityResponse = GetActivityResponse
+Global___GetActivityResponse: _TypeAlias = GetActivityResponse  # noqa: Y015
 
-@typing.final
-class Activity(google.protobuf.message.Message):
+@_typing.final
+class Activity(_message.Message):
     """The request rates of a key or a user."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    HIDDEN_FIELD_NUMBER: builtins.int
-    READS_PER_SECOND_FIELD_NUMBER: builtins.int
-    WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
-    WRITTEN_BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    HIDDEN_FIELD_NUMBER: _builtins.int
+    READS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    WRITES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    WRITTEN_BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The key or the user. Empty if `hidden` is true."""
-    hidden: builtins.bool
+    hidden: _builtins.bool
     """True for a key that the client may not read."""
-    reads_per_second: builtins.float
+    reads_per_second: _builtins.float
     """The rate of reads."""
-    writes_per_second: builtins.float
+    writes_per_second: _builtins.float
     """The rate of writes, including rejected writes."""
-    written_bytes_per_second: builtins.float
+    written_bytes_per_second: _builtins.float
     """The bytes of keys and values in those writes."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        hidden: builtins.bool = ...,
-        reads_per_second: builtins.float = ...,
-        writes_per_second: builtins.float = ...,
-        written_bytes_per_second: builtins.float = ...,
+        name: _builtins.str = ...,
+        hidden: _builtins.bool = ...,
+        reads_per_second: _builtins.float = ...,
+        writes_per_second: _builtins.float = ...,
+        written_bytes_per_second: _builtins.float = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["hidden", b"hidden", "name", b"name", "reads_per_second", b"reads_per_second", "writes_per_second", b"writes_per_second", "written_bytes_per_second", b"written_bytes_per_second"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hidden", b"hidden", "name", b"name", "reads_per_second", b"reads_per_second", "writes_per_second", b"writes_per_second", "written_bytes_per_second", b"written_bytes_per_second"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Activity = Activity
+Global___Activity: _TypeAlias = Activity  # noqa: Y015
 
-@typing.final
-class SetQuotaRequest(google.protobuf.message.Message):
+@_typing.final
+class SetQuotaRequest(_message.Message):
     """Defines a quota. It needs either `prefix` or `pattern`, and at least one limit. A key must satisfy
     the quotas of all tenants that contain it. If a prefix and a pattern name the same tenant, the quota
     of the prefix replaces that of the pattern.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    MAX_BYTES_FIELD_NUMBER: builtins.int
-    MAX_KEYS_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_KEYS_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The keys with this prefix form one tenant. An empty prefix covers all keys."""
-    pattern: builtins.str
+    pattern: _builtins.str
     """Each prefix that matches this pattern is a tenant with its own limits. A segment `*` stands for
     any one segment, as in `tenants/*/`.
     """
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`."""
-    max_bytes: builtins.int
+    max_bytes: _builtins.int
     """The limit on a tenant's keys, values, index rows and key history, in one replica and before
     compression. Absent for no limit. In REST: a JSON string.
     """
-    max_keys: builtins.int
+    max_keys: _builtins.int
     """The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string."""
     def __init__(
         self,
         *,
-        prefix: builtins.str | None = ...,
-        pattern: builtins.str = ...,
-        delimiter: builtins.str = ...,
-        max_bytes: builtins.int | None = ...,
-        max_keys: builtins.int | None = ...,
+        prefix: _builtins.str | None = ...,
+        pattern: _builtins.str = ...,
+        delimiter: _builtins.str = ...,
+        max_bytes: _builtins.int | None = ...,
+        max_keys: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_bytes", b"_max_bytes"]) -> typing.Literal["max_bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_keys", b"_max_keys"]) -> typing.Literal["max_keys"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__max_bytes: _TypeAlias = _typing.Literal["max_bytes"]  # noqa: Y015
+    _WhichOneofArgType__max_bytes: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__max_keys: _TypeAlias = _typing.Literal["max_keys"]  # noqa: Y015
+    _WhichOneofArgType__max_keys: _TypeAlias = _typing.Literal["_max_keys", b"_max_keys"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_bytes) -> _WhichOneofReturnType__max_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_keys) -> _WhichOneofReturnType__max_keys | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___SetQuotaRequest = SetQuotaRequest
+Global___SetQuotaRequest: _TypeAlias = SetQuotaRequest  # noqa: Y015
 
-@typing.final
-class SetQuotaResponse(google.protobuf.message.Message):
+@_typing.final
+class SetQuotaResponse(_message.Message):
     """The stored quota."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    QUOTA_FIELD_NUMBER: builtins.int
-    CREATED_FIELD_NUMBER: builtins.int
-    WARNING_FIELD_NUMBER: builtins.int
-    created: builtins.bool
+    QUOTA_FIELD_NUMBER: _builtins.int
+    CREATED_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    created: _builtins.bool
     """False if the quota already existed."""
-    warning: builtins.str
+    warning: _builtins.str
     """Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty."""
-    @property
-    def quota(self) -> global___Quota:
+    @_builtins.property
+    def quota(self) -> Global___Quota:
         """The quota."""
 
     def __init__(
         self,
         *,
-        quota: global___Quota | None = ...,
-        created: builtins.bool = ...,
-        warning: builtins.str = ...,
+        quota: Global___Quota | None = ...,
+        created: _builtins.bool = ...,
+        warning: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["quota", b"quota"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created", "quota", b"quota", "warning", b"warning"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["quota", b"quota"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created", "quota", b"quota", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetQuotaResponse = SetQuotaResponse
+Global___SetQuotaResponse: _TypeAlias = SetQuotaResponse  # noqa: Y015
 
-@typing.final
-class Quota(google.protobuf.message.Message):
+@_typing.final
+class Quota(_message.Message):
     """The limits of each tenant that a prefix or a pattern names."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    MAX_BYTES_FIELD_NUMBER: builtins.int
-    MAX_KEYS_FIELD_NUMBER: builtins.int
-    READY_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_KEYS_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix. Absent if the quota has a pattern."""
-    pattern: builtins.str
+    pattern: _builtins.str
     """The pattern, if the quota has one."""
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """The character that ends a segment of the pattern."""
-    max_bytes: builtins.int
+    max_bytes: _builtins.int
     """The limit on a tenant's bytes. Absent for no limit. In REST: a JSON string."""
-    max_keys: builtins.int
+    max_keys: _builtins.int
     """The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string."""
-    ready: builtins.bool
+    ready: _builtins.bool
     """True if every shard has counted its keys. Until then, the usage can be inexact."""
-    revision: builtins.int
+    revision: _builtins.int
     """Identifies the quota's limits. With this value in the header `If-Match`, SetQuota and DeleteQuota
     fail with VERSION_MISMATCH if the quota has changed. In REST: a JSON string.
     """
     def __init__(
         self,
         *,
-        prefix: builtins.str | None = ...,
-        pattern: builtins.str = ...,
-        delimiter: builtins.str = ...,
-        max_bytes: builtins.int | None = ...,
-        max_keys: builtins.int | None = ...,
-        ready: builtins.bool = ...,
-        revision: builtins.int = ...,
+        prefix: _builtins.str | None = ...,
+        pattern: _builtins.str = ...,
+        delimiter: _builtins.str = ...,
+        max_bytes: _builtins.int | None = ...,
+        max_keys: _builtins.int | None = ...,
+        ready: _builtins.bool = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "revision", b"revision"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_bytes", b"_max_bytes"]) -> typing.Literal["max_bytes"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_max_keys", b"_max_keys"]) -> typing.Literal["max_keys"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__max_bytes: _TypeAlias = _typing.Literal["max_bytes"]  # noqa: Y015
+    _WhichOneofArgType__max_bytes: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__max_keys: _TypeAlias = _typing.Literal["max_keys"]  # noqa: Y015
+    _WhichOneofArgType__max_keys: _TypeAlias = _typing.Literal["_max_keys", b"_max_keys"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_bytes) -> _WhichOneofReturnType__max_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_keys) -> _WhichOneofReturnType__max_keys | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___Quota = Quota
+Global___Quota: _TypeAlias = Quota  # noqa: Y015
 
-@typing.final
-class DeleteQuotaRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteQuotaRequest(_message.Message):
     """Names a quota, as SetQuotaRequest does."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The quota's prefix."""
-    pattern: builtins.str
+    pattern: _builtins.str
     """The quota's pattern."""
     def __init__(
         self,
         *,
-        prefix: builtins.str | None = ...,
-        pattern: builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        pattern: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "pattern", b"pattern", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___DeleteQuotaRequest = DeleteQuotaRequest
+Global___DeleteQuotaRequest: _TypeAlias = DeleteQuotaRequest  # noqa: Y015
 
-@typing.final
-class DeleteQuotaResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteQuotaResponse(_message.Message):
     """The result of removing a quota."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELETED_FIELD_NUMBER: builtins.int
-    deleted: builtins.bool
+    DELETED_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
     """False if there was no such quota."""
     def __init__(
         self,
         *,
-        deleted: builtins.bool = ...,
+        deleted: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteQuotaResponse = DeleteQuotaResponse
+Global___DeleteQuotaResponse: _TypeAlias = DeleteQuotaResponse  # noqa: Y015
 
-@typing.final
-class ListQuotasRequest(google.protobuf.message.Message):
+@_typing.final
+class ListQuotasRequest(_message.Message):
     """Requests the quotas."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListQuotasRequest = ListQuotasRequest
+Global___ListQuotasRequest: _TypeAlias = ListQuotasRequest  # noqa: Y015
 
-@typing.final
-class ListQuotasResponse(google.protobuf.message.Message):
+@_typing.final
+class ListQuotasResponse(_message.Message):
     """The quotas."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    QUOTAS_FIELD_NUMBER: builtins.int
-    @property
-    def quotas(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Quota]:
+    QUOTAS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def quotas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Quota]:
         """The quotas, ordered by prefix or pattern."""
 
     def __init__(
         self,
         *,
-        quotas: collections.abc.Iterable[global___Quota] | None = ...,
+        quotas: _abc.Iterable[Global___Quota] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["quotas", b"quotas"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["quotas", b"quotas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListQuotasResponse = ListQuotasResponse
+Global___ListQuotasResponse: _TypeAlias = ListQuotasResponse  # noqa: Y015
 
-@typing.final
-class ListTenantsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListTenantsRequest(_message.Message):
     """Selects a page of tenants."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """Lists only the tenants whose prefix starts with this text."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of tenants in the page, from 1 to 10,000. Defaults to 1,000."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page. Empty for the first page."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        limit: builtins.int | None = ...,
-        page_token: builtins.str = ...,
+        prefix: _builtins.str = ...,
+        limit: _builtins.int | None = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit", "page_token", b"page_token", "prefix", b"prefix"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "limit", b"limit"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "limit", b"limit", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
 
-global___ListTenantsRequest = ListTenantsRequest
+Global___ListTenantsRequest: _TypeAlias = ListTenantsRequest  # noqa: Y015
 
-@typing.final
-class ListTenantsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListTenantsResponse(_message.Message):
     """A page of tenants."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TENANTS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    next_page_token: builtins.str
+    TENANTS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
     """An opaque token for the next page. Empty on the last page."""
-    @property
-    def tenants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TenantUsage]:
+    @_builtins.property
+    def tenants(self) -> _containers.RepeatedCompositeFieldContainer[Global___TenantUsage]:
         """The tenants, in prefix order."""
 
     def __init__(
         self,
         *,
-        tenants: collections.abc.Iterable[global___TenantUsage] | None = ...,
-        next_page_token: builtins.str = ...,
+        tenants: _abc.Iterable[Global___TenantUsage] | None = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "tenants", b"tenants"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "tenants", b"tenants"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListTenantsResponse = ListTenantsResponse
+Global___ListTenantsResponse: _TypeAlias = ListTenantsResponse  # noqa: Y015
 
-@typing.final
-class TenantUsage(google.protobuf.message.Message):
+@_typing.final
+class TenantUsage(_message.Message):
     """A tenant's usage, and the quota that applies to it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    QUOTA_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    INDEX_BYTES_FIELD_NUMBER: builtins.int
-    HISTORY_BYTES_FIELD_NUMBER: builtins.int
-    FULL_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    QUOTA_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    INDEX_BYTES_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_FIELD_NUMBER: _builtins.int
+    FULL_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix of the tenant's keys, such as `tenants/acme/`."""
-    keys: builtins.int
+    keys: _builtins.int
     """The number of keys. In REST: a JSON string."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The bytes that count towards the quota, including the next two fields. In REST: a JSON string."""
-    index_bytes: builtins.int
+    index_bytes: _builtins.int
     """The bytes of the keys' index rows. In REST: a JSON string."""
-    history_bytes: builtins.int
+    history_bytes: _builtins.int
     """The bytes of the keys' history. In REST: a JSON string."""
-    full: builtins.bool
+    full: _builtins.bool
     """True if the tenant has reached a limit, so that writes which add to it fail."""
-    @property
-    def quota(self) -> global___Quota:
+    @_builtins.property
+    def quota(self) -> Global___Quota:
         """The quota."""
 
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        quota: global___Quota | None = ...,
-        keys: builtins.int = ...,
-        bytes: builtins.int = ...,
-        index_bytes: builtins.int = ...,
-        history_bytes: builtins.int = ...,
-        full: builtins.bool = ...,
+        prefix: _builtins.str = ...,
+        quota: Global___Quota | None = ...,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        index_bytes: _builtins.int = ...,
+        history_bytes: _builtins.int = ...,
+        full: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["quota", b"quota"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "full", b"full", "history_bytes", b"history_bytes", "index_bytes", b"index_bytes", "keys", b"keys", "prefix", b"prefix", "quota", b"quota"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["quota", b"quota"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "full", b"full", "history_bytes", b"history_bytes", "index_bytes", b"index_bytes", "keys", b"keys", "prefix", b"prefix", "quota", b"quota"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___TenantUsage = TenantUsage
+Global___TenantUsage: _TypeAlias = TenantUsage  # noqa: Y015
 
-@typing.final
-class PipelineRequest(google.protobuf.message.Message):
+@_typing.final
+class PipelineRequest(_message.Message):
     """Calls that share a message of at most 128 KiB."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CALLS_FIELD_NUMBER: builtins.int
-    @property
-    def calls(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PipelinedCall]:
+    CALLS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___PipelinedCall]:
         """From 1 to 256 calls."""
 
     def __init__(
         self,
         *,
-        calls: collections.abc.Iterable[global___PipelinedCall] | None = ...,
+        calls: _abc.Iterable[Global___PipelinedCall] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["calls", b"calls"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PipelineRequest = PipelineRequest
+Global___PipelineRequest: _TypeAlias = PipelineRequest  # noqa: Y015
 
-@typing.final
-class PipelinedCall(google.protobuf.message.Message):
+@_typing.final
+class PipelinedCall(_message.Message):
     """One unary call of KvService."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    METHOD_FIELD_NUMBER: builtins.int
-    REQUEST_FIELD_NUMBER: builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: builtins.int
-    method: builtins.str
+    METHOD_FIELD_NUMBER: _builtins.int
+    REQUEST_FIELD_NUMBER: _builtins.int
+    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    method: _builtins.str
     """The name of the method: Get, Put, Delete, Patch or Touch."""
-    request: builtins.bytes
+    request: _builtins.bytes
     """The encoded request of that method."""
-    timeout_ms: builtins.int
+    timeout_ms: _builtins.int
     """The call's timeout in milliseconds, or 0 for the node's default."""
     def __init__(
         self,
         *,
-        method: builtins.str = ...,
-        request: builtins.bytes = ...,
-        timeout_ms: builtins.int = ...,
+        method: _builtins.str = ...,
+        request: _builtins.bytes = ...,
+        timeout_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["method", b"method", "request", b"request", "timeout_ms", b"timeout_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["method", b"method", "request", b"request", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PipelinedCall = PipelinedCall
+Global___PipelinedCall: _TypeAlias = PipelinedCall  # noqa: Y015
 
-@typing.final
-class PipelineResponse(google.protobuf.message.Message):
+@_typing.final
+class PipelineResponse(_message.Message):
     """The results of the calls that have completed since the previous message."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RESULTS_FIELD_NUMBER: builtins.int
-    @property
-    def results(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PipelinedResult]:
+    RESULTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___PipelinedResult]:
         """Each call has exactly one result in the stream."""
 
     def __init__(
         self,
         *,
-        results: collections.abc.Iterable[global___PipelinedResult] | None = ...,
+        results: _abc.Iterable[Global___PipelinedResult] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["results", b"results"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PipelineResponse = PipelineResponse
+Global___PipelineResponse: _TypeAlias = PipelineResponse  # noqa: Y015
 
-@typing.final
-class PipelinedResult(google.protobuf.message.Message):
+@_typing.final
+class PipelinedResult(_message.Message):
     """The result of one pipelined call."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    INDEX_FIELD_NUMBER: builtins.int
-    RESPONSE_FIELD_NUMBER: builtins.int
-    STATUS_FIELD_NUMBER: builtins.int
-    DECLINED_FIELD_NUMBER: builtins.int
-    index: builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    RESPONSE_FIELD_NUMBER: _builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    DECLINED_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
     """The position of the call in the request, from 0."""
-    response: builtins.bytes
+    response: _builtins.bytes
     """The encoded response of the method."""
-    declined: builtins.bool
+    declined: _builtins.bool
     """The call had no effect, and the client must repeat it as a unary RPC. The node declines other
     methods, and gets of values above 32 KiB, which would delay the other results.
     """
-    @property
-    def status(self) -> google.rpc.status_pb2.Status:
+    @_builtins.property
+    def status(self) -> _status_pb2.Status:
         """The error, with the same code, message and details that the unary call would return."""
 
     def __init__(
         self,
         *,
-        index: builtins.int = ...,
-        response: builtins.bytes = ...,
-        status: google.rpc.status_pb2.Status | None = ...,
-        declined: builtins.bool = ...,
+        index: _builtins.int = ...,
+        response: _builtins.bytes = ...,
+        status: _status_pb2.Status | None = ...,
+        declined: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["declined", b"declined", "outcome", b"outcome", "response", b"response", "status", b"status"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["declined", b"declined", "index", b"index", "outcome", b"outcome", "response", b"response", "status", b"status"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["outcome", b"outcome"]) -> typing.Literal["response", "status", "declined"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["declined", b"declined", "outcome", b"outcome", "response", b"response", "status", b"status"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["declined", b"declined", "index", b"index", "outcome", b"outcome", "response", b"response", "status", b"status"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["response", "status", "declined"]  # noqa: Y015
+    _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_outcome) -> _WhichOneofReturnType_outcome | None: ...
 
-global___PipelinedResult = PipelinedResult
+Global___PipelinedResult: _TypeAlias = PipelinedResult  # noqa: Y015

@@ -12,19 +12,28 @@ REST uses the proto3 JSON mapping: 64-bit integers (`version`) are JSON strings,
 (`raw`) are base64. Unknown fields are rejected.
 """
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import kvstore.v1.kv_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from kvstore.v1 import kv_pb2 as _kv_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class KvServiceStub:
     """Reads and writes keys.
@@ -43,63 +52,35 @@ class KvServiceStub:
     know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Put: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PutRequest,
-        kvstore.v1.kv_pb2.PutResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> KvServiceAsyncStub: ...
+    Put: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PutRequest, _kv_pb2.PutResponse]
     """Stores a value under a key, replacing any existing value and its TTL."""
-
-    Get: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetRequest,
-        kvstore.v1.kv_pb2.GetResponse,
-    ]
+    Get: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetRequest, _kv_pb2.GetResponse]
     """Reads one key. Returns NOT_FOUND with reason KEY_NOT_FOUND if the key is missing or has
     expired.
     """
-
-    Delete: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DeleteRequest,
-        kvstore.v1.kv_pb2.DeleteResponse,
-    ]
+    Delete: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DeleteRequest, _kv_pb2.DeleteResponse]
     """Deletes one key. A missing key is not an error: `deleted` is false."""
-
-    Touch: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.TouchRequest,
-        kvstore.v1.kv_pb2.TouchResponse,
-    ]
+    Touch: _grpc.UnaryUnaryMultiCallable[_kv_pb2.TouchRequest, _kv_pb2.TouchResponse]
     """Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
     not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
     key is missing.
     """
-
-    Patch: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PatchRequest,
-        kvstore.v1.kv_pb2.PatchResponse,
-    ]
+    Patch: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PatchRequest, _kv_pb2.PatchResponse]
     """Changes part of a JSON document atomically. All other bytes of the document are preserved, and
     the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
     apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
     """
-
-    BatchPut: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.BatchPutRequest,
-        kvstore.v1.kv_pb2.BatchPutResponse,
-    ]
+    BatchPut: _grpc.UnaryUnaryMultiCallable[_kv_pb2.BatchPutRequest, _kv_pb2.BatchPutResponse]
     """Stores multiple JSON values atomically. In REST, the body is a flat map from key to JSON text,
     and the other fields are query parameters.
     """
-
-    BatchGet: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.BatchGetRequest,
-        kvstore.v1.kv_pb2.BatchGetResponse,
-    ]
+    BatchGet: _grpc.UnaryUnaryMultiCallable[_kv_pb2.BatchGetRequest, _kv_pb2.BatchGetResponse]
     """Reads multiple keys. Items are returned in request order, and missing keys are omitted."""
-
-    Txn: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.TxnRequest,
-        kvstore.v1.kv_pb2.TxnResponse,
-    ]
+    Txn: _grpc.UnaryUnaryMultiCallable[_kv_pb2.TxnRequest, _kv_pb2.TxnResponse]
     """Runs a conditional transaction. If all conditions hold, it executes `operations`; if not, it
     executes `otherwise`. The check and the operations are atomic, so no reader sees a partial
     result.
@@ -107,11 +88,7 @@ class KvServiceStub:
     The keys may be in different shards. A cross-shard transaction uses two-phase commit and takes
     about twice as long as a single-shard transaction.
     """
-
-    DeleteRange: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DeleteRangeRequest,
-        kvstore.v1.kv_pb2.DeleteRangeResponse,
-    ]
+    DeleteRange: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DeleteRangeRequest, _kv_pb2.DeleteRangeResponse]
     """Deletes all keys in a range that existed when the call started. There is no limit on the number
     of keys. The call is not atomic: readers may see a partly deleted range, and other writes may
     interleave. A key that is written at the start of the call may be deleted too.
@@ -119,19 +96,11 @@ class KvServiceStub:
     The call can be retried at any time. If it fails with OUTCOME_UNKNOWN, some of the keys have
     been deleted, and a retry deletes the rest.
     """
-
-    Range: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RangeRequest,
-        kvstore.v1.kv_pb2.RangeResponse,
-    ]
+    Range: _grpc.UnaryUnaryMultiCallable[_kv_pb2.RangeRequest, _kv_pb2.RangeResponse]
     """Reads one page of a key range, in key order. Use `next_page_token` to get the next page. Even
     with concurrent writes, a key that exists throughout the pagination is returned exactly once.
     """
-
-    Scan: grpc.UnaryStreamMultiCallable[
-        kvstore.v1.kv_pb2.ScanRequest,
-        kvstore.v1.kv_pb2.ScanResponse,
-    ]
+    Scan: _grpc.UnaryStreamMultiCallable[_kv_pb2.ScanRequest, _kv_pb2.ScanResponse]
     """Streams all keys in a range, in key order. The server's memory use does not depend on the size
     of the range.
 
@@ -139,19 +108,11 @@ class KvServiceStub:
     events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
     response never looks complete.
     """
-
-    Count: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CountRequest,
-        kvstore.v1.kv_pb2.CountResponse,
-    ]
+    Count: _grpc.UnaryUnaryMultiCallable[_kv_pb2.CountRequest, _kv_pb2.CountResponse]
     """Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
     until `next_page_token` is empty.
     """
-
-    Watch: grpc.UnaryStreamMultiCallable[
-        kvstore.v1.kv_pb2.WatchRequest,
-        kvstore.v1.kv_pb2.WatchResponse,
-    ]
+    Watch: _grpc.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.WatchResponse]
     """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
     order, and each change is delivered once between two resume tokens. The first token is sent as
     soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
@@ -163,59 +124,31 @@ class KvServiceStub:
     the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
     text/event-stream) whose `id` is the token.
     """
-
-    Poll: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PollRequest,
-        kvstore.v1.kv_pb2.PollResponse,
-    ]
+    Poll: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PollRequest, _kv_pb2.PollResponse]
     """Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
     token, it returns a token for the current position. Returns FAILED_PRECONDITION with reason
     TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
     read the keys again.
     """
-
-    GrantLease: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GrantLeaseRequest,
-        kvstore.v1.kv_pb2.GrantLeaseResponse,
-    ]
+    GrantLease: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GrantLeaseRequest, _kv_pb2.GrantLeaseResponse]
     """Creates a lease. Keys that are attached to the lease are removed after it expires or is
     revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
     the grant or the last successful renewal. Only the user who was granted a lease and
     administrators may use it.
     """
-
-    RenewLeases: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RenewLeasesRequest,
-        kvstore.v1.kv_pb2.RenewLeasesResponse,
-    ]
+    RenewLeases: _grpc.UnaryUnaryMultiCallable[_kv_pb2.RenewLeasesRequest, _kv_pb2.RenewLeasesResponse]
     """Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
     can be retried.
     """
-
-    RevokeLease: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RevokeLeaseRequest,
-        kvstore.v1.kv_pb2.RevokeLeaseResponse,
-    ]
+    RevokeLease: _grpc.UnaryUnaryMultiCallable[_kv_pb2.RevokeLeaseRequest, _kv_pb2.RevokeLeaseResponse]
     """Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
     call can be retried.
     """
-
-    GetLease: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetLeaseRequest,
-        kvstore.v1.kv_pb2.GetLeaseResponse,
-    ]
+    GetLease: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetLeaseRequest, _kv_pb2.GetLeaseResponse]
     """Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended."""
-
-    ListLeases: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListLeasesRequest,
-        kvstore.v1.kv_pb2.ListLeasesResponse,
-    ]
+    ListLeases: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListLeasesRequest, _kv_pb2.ListLeasesResponse]
     """Reads one page of the user's leases. Administrators see all leases."""
-
-    Session: grpc.StreamStreamMultiCallable[
-        kvstore.v1.kv_pb2.SessionRequest,
-        kvstore.v1.kv_pb2.SessionResponse,
-    ]
+    Session: _grpc.StreamStreamMultiCallable[_kv_pb2.SessionRequest, _kv_pb2.SessionResponse]
     """Pipelines operations over one bidirectional stream, which costs much less per operation than
     unary calls. Responses may arrive in any order; match them to requests by `id`. Available over
     gRPC only, because browsers cannot stream requests.
@@ -226,19 +159,11 @@ class KvServiceStub:
     backpressure. After the client half-closes, the server sends all remaining responses and ends
     the stream.
     """
-
-    Stats: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.StatsRequest,
-        kvstore.v1.kv_pb2.StatsResponse,
-    ]
+    Stats: _grpc.UnaryUnaryMultiCallable[_kv_pb2.StatsRequest, _kv_pb2.StatsResponse]
     """Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
     for idle shards, and are marked as estimates otherwise.
     """
-
-    GetRing: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetRingRequest,
-        kvstore.v1.kv_pb2.GetRingResponse,
-    ]
+    GetRing: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetRingRequest, _kv_pb2.GetRingResponse]
     """Returns the leader of each shard, so that clients can send single-key operations directly to
     the leader. This is only an optimization: every node accepts every request, and forwards it if
     necessary.
@@ -249,7 +174,8 @@ class KvServiceStub:
     had the header.
     """
 
-class KvServiceAsyncStub:
+@_typing.type_check_only
+class KvServiceAsyncStub(KvServiceStub):
     """Reads and writes keys.
 
     Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
@@ -266,62 +192,32 @@ class KvServiceAsyncStub:
     know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
-    Put: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PutRequest,
-        kvstore.v1.kv_pb2.PutResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Put: _aio.UnaryUnaryMultiCallable[_kv_pb2.PutRequest, _kv_pb2.PutResponse]  # type: ignore[assignment]
     """Stores a value under a key, replacing any existing value and its TTL."""
-
-    Get: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetRequest,
-        kvstore.v1.kv_pb2.GetResponse,
-    ]
+    Get: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetRequest, _kv_pb2.GetResponse]  # type: ignore[assignment]
     """Reads one key. Returns NOT_FOUND with reason KEY_NOT_FOUND if the key is missing or has
     expired.
     """
-
-    Delete: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DeleteRequest,
-        kvstore.v1.kv_pb2.DeleteResponse,
-    ]
+    Delete: _aio.UnaryUnaryMultiCallable[_kv_pb2.DeleteRequest, _kv_pb2.DeleteResponse]  # type: ignore[assignment]
     """Deletes one key. A missing key is not an error: `deleted` is false."""
-
-    Touch: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.TouchRequest,
-        kvstore.v1.kv_pb2.TouchResponse,
-    ]
+    Touch: _aio.UnaryUnaryMultiCallable[_kv_pb2.TouchRequest, _kv_pb2.TouchResponse]  # type: ignore[assignment]
     """Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
     not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
     key is missing.
     """
-
-    Patch: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PatchRequest,
-        kvstore.v1.kv_pb2.PatchResponse,
-    ]
+    Patch: _aio.UnaryUnaryMultiCallable[_kv_pb2.PatchRequest, _kv_pb2.PatchResponse]  # type: ignore[assignment]
     """Changes part of a JSON document atomically. All other bytes of the document are preserved, and
     the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
     apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
     """
-
-    BatchPut: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.BatchPutRequest,
-        kvstore.v1.kv_pb2.BatchPutResponse,
-    ]
+    BatchPut: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchPutRequest, _kv_pb2.BatchPutResponse]  # type: ignore[assignment]
     """Stores multiple JSON values atomically. In REST, the body is a flat map from key to JSON text,
     and the other fields are query parameters.
     """
-
-    BatchGet: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.BatchGetRequest,
-        kvstore.v1.kv_pb2.BatchGetResponse,
-    ]
+    BatchGet: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchGetRequest, _kv_pb2.BatchGetResponse]  # type: ignore[assignment]
     """Reads multiple keys. Items are returned in request order, and missing keys are omitted."""
-
-    Txn: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.TxnRequest,
-        kvstore.v1.kv_pb2.TxnResponse,
-    ]
+    Txn: _aio.UnaryUnaryMultiCallable[_kv_pb2.TxnRequest, _kv_pb2.TxnResponse]  # type: ignore[assignment]
     """Runs a conditional transaction. If all conditions hold, it executes `operations`; if not, it
     executes `otherwise`. The check and the operations are atomic, so no reader sees a partial
     result.
@@ -329,11 +225,7 @@ class KvServiceAsyncStub:
     The keys may be in different shards. A cross-shard transaction uses two-phase commit and takes
     about twice as long as a single-shard transaction.
     """
-
-    DeleteRange: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DeleteRangeRequest,
-        kvstore.v1.kv_pb2.DeleteRangeResponse,
-    ]
+    DeleteRange: _aio.UnaryUnaryMultiCallable[_kv_pb2.DeleteRangeRequest, _kv_pb2.DeleteRangeResponse]  # type: ignore[assignment]
     """Deletes all keys in a range that existed when the call started. There is no limit on the number
     of keys. The call is not atomic: readers may see a partly deleted range, and other writes may
     interleave. A key that is written at the start of the call may be deleted too.
@@ -341,19 +233,11 @@ class KvServiceAsyncStub:
     The call can be retried at any time. If it fails with OUTCOME_UNKNOWN, some of the keys have
     been deleted, and a retry deletes the rest.
     """
-
-    Range: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RangeRequest,
-        kvstore.v1.kv_pb2.RangeResponse,
-    ]
+    Range: _aio.UnaryUnaryMultiCallable[_kv_pb2.RangeRequest, _kv_pb2.RangeResponse]  # type: ignore[assignment]
     """Reads one page of a key range, in key order. Use `next_page_token` to get the next page. Even
     with concurrent writes, a key that exists throughout the pagination is returned exactly once.
     """
-
-    Scan: grpc.aio.UnaryStreamMultiCallable[
-        kvstore.v1.kv_pb2.ScanRequest,
-        kvstore.v1.kv_pb2.ScanResponse,
-    ]
+    Scan: _aio.UnaryStreamMultiCallable[_kv_pb2.ScanRequest, _kv_pb2.ScanResponse]  # type: ignore[assignment]
     """Streams all keys in a range, in key order. The server's memory use does not depend on the size
     of the range.
 
@@ -361,19 +245,11 @@ class KvServiceAsyncStub:
     events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
     response never looks complete.
     """
-
-    Count: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CountRequest,
-        kvstore.v1.kv_pb2.CountResponse,
-    ]
+    Count: _aio.UnaryUnaryMultiCallable[_kv_pb2.CountRequest, _kv_pb2.CountResponse]  # type: ignore[assignment]
     """Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
     until `next_page_token` is empty.
     """
-
-    Watch: grpc.aio.UnaryStreamMultiCallable[
-        kvstore.v1.kv_pb2.WatchRequest,
-        kvstore.v1.kv_pb2.WatchResponse,
-    ]
+    Watch: _aio.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
     order, and each change is delivered once between two resume tokens. The first token is sent as
     soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
@@ -385,59 +261,31 @@ class KvServiceAsyncStub:
     the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
     text/event-stream) whose `id` is the token.
     """
-
-    Poll: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PollRequest,
-        kvstore.v1.kv_pb2.PollResponse,
-    ]
+    Poll: _aio.UnaryUnaryMultiCallable[_kv_pb2.PollRequest, _kv_pb2.PollResponse]  # type: ignore[assignment]
     """Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
     token, it returns a token for the current position. Returns FAILED_PRECONDITION with reason
     TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
     read the keys again.
     """
-
-    GrantLease: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GrantLeaseRequest,
-        kvstore.v1.kv_pb2.GrantLeaseResponse,
-    ]
+    GrantLease: _aio.UnaryUnaryMultiCallable[_kv_pb2.GrantLeaseRequest, _kv_pb2.GrantLeaseResponse]  # type: ignore[assignment]
     """Creates a lease. Keys that are attached to the lease are removed after it expires or is
     revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
     the grant or the last successful renewal. Only the user who was granted a lease and
     administrators may use it.
     """
-
-    RenewLeases: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RenewLeasesRequest,
-        kvstore.v1.kv_pb2.RenewLeasesResponse,
-    ]
+    RenewLeases: _aio.UnaryUnaryMultiCallable[_kv_pb2.RenewLeasesRequest, _kv_pb2.RenewLeasesResponse]  # type: ignore[assignment]
     """Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
     can be retried.
     """
-
-    RevokeLease: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RevokeLeaseRequest,
-        kvstore.v1.kv_pb2.RevokeLeaseResponse,
-    ]
+    RevokeLease: _aio.UnaryUnaryMultiCallable[_kv_pb2.RevokeLeaseRequest, _kv_pb2.RevokeLeaseResponse]  # type: ignore[assignment]
     """Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
     call can be retried.
     """
-
-    GetLease: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetLeaseRequest,
-        kvstore.v1.kv_pb2.GetLeaseResponse,
-    ]
+    GetLease: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetLeaseRequest, _kv_pb2.GetLeaseResponse]  # type: ignore[assignment]
     """Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended."""
-
-    ListLeases: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListLeasesRequest,
-        kvstore.v1.kv_pb2.ListLeasesResponse,
-    ]
+    ListLeases: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListLeasesRequest, _kv_pb2.ListLeasesResponse]  # type: ignore[assignment]
     """Reads one page of the user's leases. Administrators see all leases."""
-
-    Session: grpc.aio.StreamStreamMultiCallable[
-        kvstore.v1.kv_pb2.SessionRequest,
-        kvstore.v1.kv_pb2.SessionResponse,
-    ]
+    Session: _aio.StreamStreamMultiCallable[_kv_pb2.SessionRequest, _kv_pb2.SessionResponse]  # type: ignore[assignment]
     """Pipelines operations over one bidirectional stream, which costs much less per operation than
     unary calls. Responses may arrive in any order; match them to requests by `id`. Available over
     gRPC only, because browsers cannot stream requests.
@@ -448,19 +296,11 @@ class KvServiceAsyncStub:
     backpressure. After the client half-closes, the server sends all remaining responses and ends
     the stream.
     """
-
-    Stats: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.StatsRequest,
-        kvstore.v1.kv_pb2.StatsResponse,
-    ]
+    Stats: _aio.UnaryUnaryMultiCallable[_kv_pb2.StatsRequest, _kv_pb2.StatsResponse]  # type: ignore[assignment]
     """Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
     for idle shards, and are marked as estimates otherwise.
     """
-
-    GetRing: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetRingRequest,
-        kvstore.v1.kv_pb2.GetRingResponse,
-    ]
+    GetRing: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetRingRequest, _kv_pb2.GetRingResponse]  # type: ignore[assignment]
     """Returns the leader of each shard, so that clients can send single-key operations directly to
     the leader. This is only an optimization: every node accepts every request, and forwards it if
     necessary.
@@ -471,7 +311,7 @@ class KvServiceAsyncStub:
     had the header.
     """
 
-class KvServiceServicer(metaclass=abc.ABCMeta):
+class KvServiceServicer(metaclass=_abc_1.ABCMeta):
     """Reads and writes keys.
 
     Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
@@ -488,78 +328,78 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
     know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Put(
         self,
-        request: kvstore.v1.kv_pb2.PutRequest,
+        request: _kv_pb2.PutRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.PutResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PutResponse]]:
+    ) -> _typing.Union[_kv_pb2.PutResponse, _abc.Awaitable[_kv_pb2.PutResponse]]:
         """Stores a value under a key, replacing any existing value and its TTL."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Get(
         self,
-        request: kvstore.v1.kv_pb2.GetRequest,
+        request: _kv_pb2.GetRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.GetResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetResponse, _abc.Awaitable[_kv_pb2.GetResponse]]:
         """Reads one key. Returns NOT_FOUND with reason KEY_NOT_FOUND if the key is missing or has
         expired.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Delete(
         self,
-        request: kvstore.v1.kv_pb2.DeleteRequest,
+        request: _kv_pb2.DeleteRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.DeleteResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DeleteResponse]]:
+    ) -> _typing.Union[_kv_pb2.DeleteResponse, _abc.Awaitable[_kv_pb2.DeleteResponse]]:
         """Deletes one key. A missing key is not an error: `deleted` is false."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Touch(
         self,
-        request: kvstore.v1.kv_pb2.TouchRequest,
+        request: _kv_pb2.TouchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.TouchResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.TouchResponse]]:
+    ) -> _typing.Union[_kv_pb2.TouchResponse, _abc.Awaitable[_kv_pb2.TouchResponse]]:
         """Sets or removes a key's TTL, and detaches the key from its lease. The value and the version do
         not change, and watchers receive no event. Returns NOT_FOUND with reason KEY_NOT_FOUND if the
         key is missing.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Patch(
         self,
-        request: kvstore.v1.kv_pb2.PatchRequest,
+        request: _kv_pb2.PatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.PatchResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PatchResponse]]:
+    ) -> _typing.Union[_kv_pb2.PatchResponse, _abc.Awaitable[_kv_pb2.PatchResponse]]:
         """Changes part of a JSON document atomically. All other bytes of the document are preserved, and
         the key keeps its TTL or lease. Needs both read and write permission. If the patch does not
         apply, the call returns FAILED_PRECONDITION with reason PATCH_FAILED and changes nothing.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def BatchPut(
         self,
-        request: kvstore.v1.kv_pb2.BatchPutRequest,
+        request: _kv_pb2.BatchPutRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.BatchPutResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.BatchPutResponse]]:
+    ) -> _typing.Union[_kv_pb2.BatchPutResponse, _abc.Awaitable[_kv_pb2.BatchPutResponse]]:
         """Stores multiple JSON values atomically. In REST, the body is a flat map from key to JSON text,
         and the other fields are query parameters.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def BatchGet(
         self,
-        request: kvstore.v1.kv_pb2.BatchGetRequest,
+        request: _kv_pb2.BatchGetRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.BatchGetResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.BatchGetResponse]]:
+    ) -> _typing.Union[_kv_pb2.BatchGetResponse, _abc.Awaitable[_kv_pb2.BatchGetResponse]]:
         """Reads multiple keys. Items are returned in request order, and missing keys are omitted."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Txn(
         self,
-        request: kvstore.v1.kv_pb2.TxnRequest,
+        request: _kv_pb2.TxnRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.TxnResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.TxnResponse]]:
+    ) -> _typing.Union[_kv_pb2.TxnResponse, _abc.Awaitable[_kv_pb2.TxnResponse]]:
         """Runs a conditional transaction. If all conditions hold, it executes `operations`; if not, it
         executes `otherwise`. The check and the operations are atomic, so no reader sees a partial
         result.
@@ -568,12 +408,12 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         about twice as long as a single-shard transaction.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteRange(
         self,
-        request: kvstore.v1.kv_pb2.DeleteRangeRequest,
+        request: _kv_pb2.DeleteRangeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.DeleteRangeResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DeleteRangeResponse]]:
+    ) -> _typing.Union[_kv_pb2.DeleteRangeResponse, _abc.Awaitable[_kv_pb2.DeleteRangeResponse]]:
         """Deletes all keys in a range that existed when the call started. There is no limit on the number
         of keys. The call is not atomic: readers may see a partly deleted range, and other writes may
         interleave. A key that is written at the start of the call may be deleted too.
@@ -582,22 +422,22 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         been deleted, and a retry deletes the rest.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Range(
         self,
-        request: kvstore.v1.kv_pb2.RangeRequest,
+        request: _kv_pb2.RangeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.RangeResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.RangeResponse]]:
+    ) -> _typing.Union[_kv_pb2.RangeResponse, _abc.Awaitable[_kv_pb2.RangeResponse]]:
         """Reads one page of a key range, in key order. Use `next_page_token` to get the next page. Even
         with concurrent writes, a key that exists throughout the pagination is returned exactly once.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Scan(
         self,
-        request: kvstore.v1.kv_pb2.ScanRequest,
+        request: _kv_pb2.ScanRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[kvstore.v1.kv_pb2.ScanResponse], collections.abc.AsyncIterator[kvstore.v1.kv_pb2.ScanResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_kv_pb2.ScanResponse], _abc.AsyncIterator[_kv_pb2.ScanResponse]]:
         """Streams all keys in a range, in key order. The server's memory use does not depend on the size
         of the range.
 
@@ -606,22 +446,22 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         response never looks complete.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Count(
         self,
-        request: kvstore.v1.kv_pb2.CountRequest,
+        request: _kv_pb2.CountRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.CountResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CountResponse]]:
+    ) -> _typing.Union[_kv_pb2.CountResponse, _abc.Awaitable[_kv_pb2.CountResponse]]:
         """Counts the keys in a range. One call examines a bounded number of keys, so add up the counts
         until `next_page_token` is empty.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Watch(
         self,
-        request: kvstore.v1.kv_pb2.WatchRequest,
+        request: _kv_pb2.WatchRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[kvstore.v1.kv_pb2.WatchResponse], collections.abc.AsyncIterator[kvstore.v1.kv_pb2.WatchResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_kv_pb2.WatchResponse], _abc.AsyncIterator[_kv_pb2.WatchResponse]]:
         """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
         order, and each change is delivered once between two resume tokens. The first token is sent as
         soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
@@ -634,72 +474,72 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         text/event-stream) whose `id` is the token.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Poll(
         self,
-        request: kvstore.v1.kv_pb2.PollRequest,
+        request: _kv_pb2.PollRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.PollResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PollResponse]]:
+    ) -> _typing.Union[_kv_pb2.PollResponse, _abc.Awaitable[_kv_pb2.PollResponse]]:
         """Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
         token, it returns a token for the current position. Returns FAILED_PRECONDITION with reason
         TOKEN_EXPIRED if the changes are no longer retained; in that case, get a new token and then
         read the keys again.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GrantLease(
         self,
-        request: kvstore.v1.kv_pb2.GrantLeaseRequest,
+        request: _kv_pb2.GrantLeaseRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.GrantLeaseResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GrantLeaseResponse]]:
+    ) -> _typing.Union[_kv_pb2.GrantLeaseResponse, _abc.Awaitable[_kv_pb2.GrantLeaseResponse]]:
         """Creates a lease. Keys that are attached to the lease are removed after it expires or is
         revoked, and never earlier. A lease lasts at least its TTL, measured from when the client sent
         the grant or the last successful renewal. Only the user who was granted a lease and
         administrators may use it.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RenewLeases(
         self,
-        request: kvstore.v1.kv_pb2.RenewLeasesRequest,
+        request: _kv_pb2.RenewLeasesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.RenewLeasesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.RenewLeasesResponse]]:
+    ) -> _typing.Union[_kv_pb2.RenewLeasesResponse, _abc.Awaitable[_kv_pb2.RenewLeasesResponse]]:
         """Restarts the TTLs of leases. After an error, some leases may have been renewed, and the call
         can be retried.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RevokeLease(
         self,
-        request: kvstore.v1.kv_pb2.RevokeLeaseRequest,
+        request: _kv_pb2.RevokeLeaseRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.RevokeLeaseResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.RevokeLeaseResponse]]:
+    ) -> _typing.Union[_kv_pb2.RevokeLeaseResponse, _abc.Awaitable[_kv_pb2.RevokeLeaseResponse]]:
         """Ends a lease, and returns after its keys are deleted. A missing lease is not an error, so the
         call can be retried.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetLease(
         self,
-        request: kvstore.v1.kv_pb2.GetLeaseRequest,
+        request: _kv_pb2.GetLeaseRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.GetLeaseResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetLeaseResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetLeaseResponse, _abc.Awaitable[_kv_pb2.GetLeaseResponse]]:
         """Describes a lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has ended."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListLeases(
         self,
-        request: kvstore.v1.kv_pb2.ListLeasesRequest,
+        request: _kv_pb2.ListLeasesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ListLeasesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListLeasesResponse]]:
+    ) -> _typing.Union[_kv_pb2.ListLeasesResponse, _abc.Awaitable[_kv_pb2.ListLeasesResponse]]:
         """Reads one page of the user's leases. Administrators see all leases."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Session(
         self,
-        request_iterator: _MaybeAsyncIterator[kvstore.v1.kv_pb2.SessionRequest],
+        request_iterator: _MaybeAsyncIterator[_kv_pb2.SessionRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[kvstore.v1.kv_pb2.SessionResponse], collections.abc.AsyncIterator[kvstore.v1.kv_pb2.SessionResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_kv_pb2.SessionResponse], _abc.AsyncIterator[_kv_pb2.SessionResponse]]:
         """Pipelines operations over one bidirectional stream, which costs much less per operation than
         unary calls. Responses may arrive in any order; match them to requests by `id`. Available over
         gRPC only, because browsers cannot stream requests.
@@ -711,22 +551,22 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         the stream.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Stats(
         self,
-        request: kvstore.v1.kv_pb2.StatsRequest,
+        request: _kv_pb2.StatsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.StatsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.StatsResponse]]:
+    ) -> _typing.Union[_kv_pb2.StatsResponse, _abc.Awaitable[_kv_pb2.StatsResponse]]:
         """Returns storage and operation statistics, in total and per shard. Key and byte counts are exact
         for idle shards, and are marked as estimates otherwise.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetRing(
         self,
-        request: kvstore.v1.kv_pb2.GetRingRequest,
+        request: _kv_pb2.GetRingRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.GetRingResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetRingResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetRingResponse, _abc.Awaitable[_kv_pb2.GetRingResponse]]:
         """Returns the leader of each shard, so that clients can send single-key operations directly to
         the leader. This is only an optimization: every node accepts every request, and forwards it if
         necessary.
@@ -737,7 +577,7 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         had the header.
         """
 
-def add_KvServiceServicer_to_server(servicer: KvServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_KvServiceServicer_to_server(servicer: KvServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class QueryServiceStub:
     """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
@@ -748,41 +588,30 @@ class QueryServiceStub:
     `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Query: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.QueryRequest,
-        kvstore.v1.kv_pb2.QueryResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> QueryServiceAsyncStub: ...
+    Query: _grpc.UnaryUnaryMultiCallable[_kv_pb2.QueryRequest, _kv_pb2.QueryResponse]
     """Reads or counts one page of the documents in a key range that pass a filter, in key order or
     ordered by fields.
     """
-
-    CreateIndex: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CreateIndexRequest,
-        kvstore.v1.kv_pb2.CreateIndexResponse,
-    ]
+    CreateIndex: _grpc.UnaryUnaryMultiCallable[_kv_pb2.CreateIndexRequest, _kv_pb2.CreateIndexResponse]
     """Creates an index, and returns without waiting for its build. Reads and writes continue during
     the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
     not an error, but a different definition with the same name returns FAILED_PRECONDITION.
     """
-
-    ListIndexes: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListIndexesRequest,
-        kvstore.v1.kv_pb2.ListIndexesResponse,
-    ]
+    ListIndexes: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListIndexesRequest, _kv_pb2.ListIndexesResponse]
     """Lists the indexes that the user can query, in name order, with their progress, size and use.
     Administrators see all indexes.
     """
-
-    DropIndex: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DropIndexRequest,
-        kvstore.v1.kv_pb2.DropIndexResponse,
-    ]
+    DropIndex: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DropIndexRequest, _kv_pb2.DropIndexResponse]
     """Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
     error: `dropped` is false.
     """
 
-class QueryServiceAsyncStub:
+@_typing.type_check_only
+class QueryServiceAsyncStub(QueryServiceStub):
     """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
@@ -791,40 +620,26 @@ class QueryServiceAsyncStub:
     `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
-    Query: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.QueryRequest,
-        kvstore.v1.kv_pb2.QueryResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Query: _aio.UnaryUnaryMultiCallable[_kv_pb2.QueryRequest, _kv_pb2.QueryResponse]  # type: ignore[assignment]
     """Reads or counts one page of the documents in a key range that pass a filter, in key order or
     ordered by fields.
     """
-
-    CreateIndex: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CreateIndexRequest,
-        kvstore.v1.kv_pb2.CreateIndexResponse,
-    ]
+    CreateIndex: _aio.UnaryUnaryMultiCallable[_kv_pb2.CreateIndexRequest, _kv_pb2.CreateIndexResponse]  # type: ignore[assignment]
     """Creates an index, and returns without waiting for its build. Reads and writes continue during
     the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
     not an error, but a different definition with the same name returns FAILED_PRECONDITION.
     """
-
-    ListIndexes: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListIndexesRequest,
-        kvstore.v1.kv_pb2.ListIndexesResponse,
-    ]
+    ListIndexes: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListIndexesRequest, _kv_pb2.ListIndexesResponse]  # type: ignore[assignment]
     """Lists the indexes that the user can query, in name order, with their progress, size and use.
     Administrators see all indexes.
     """
-
-    DropIndex: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DropIndexRequest,
-        kvstore.v1.kv_pb2.DropIndexResponse,
-    ]
+    DropIndex: _aio.UnaryUnaryMultiCallable[_kv_pb2.DropIndexRequest, _kv_pb2.DropIndexResponse]  # type: ignore[assignment]
     """Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
     error: `dropped` is false.
     """
 
-class QueryServiceServicer(metaclass=abc.ABCMeta):
+class QueryServiceServicer(metaclass=_abc_1.ABCMeta):
     """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
@@ -833,353 +648,287 @@ class QueryServiceServicer(metaclass=abc.ABCMeta):
     `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Query(
         self,
-        request: kvstore.v1.kv_pb2.QueryRequest,
+        request: _kv_pb2.QueryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.QueryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.QueryResponse]]:
+    ) -> _typing.Union[_kv_pb2.QueryResponse, _abc.Awaitable[_kv_pb2.QueryResponse]]:
         """Reads or counts one page of the documents in a key range that pass a filter, in key order or
         ordered by fields.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateIndex(
         self,
-        request: kvstore.v1.kv_pb2.CreateIndexRequest,
+        request: _kv_pb2.CreateIndexRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.CreateIndexResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CreateIndexResponse]]:
+    ) -> _typing.Union[_kv_pb2.CreateIndexResponse, _abc.Awaitable[_kv_pb2.CreateIndexResponse]]:
         """Creates an index, and returns without waiting for its build. Reads and writes continue during
         the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
         not an error, but a different definition with the same name returns FAILED_PRECONDITION.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListIndexes(
         self,
-        request: kvstore.v1.kv_pb2.ListIndexesRequest,
+        request: _kv_pb2.ListIndexesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ListIndexesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListIndexesResponse]]:
+    ) -> _typing.Union[_kv_pb2.ListIndexesResponse, _abc.Awaitable[_kv_pb2.ListIndexesResponse]]:
         """Lists the indexes that the user can query, in name order, with their progress, size and use.
         Administrators see all indexes.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DropIndex(
         self,
-        request: kvstore.v1.kv_pb2.DropIndexRequest,
+        request: _kv_pb2.DropIndexRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.DropIndexResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DropIndexResponse]]:
+    ) -> _typing.Union[_kv_pb2.DropIndexResponse, _abc.Awaitable[_kv_pb2.DropIndexResponse]]:
         """Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
         error: `dropped` is false.
         """
 
-def add_QueryServiceServicer_to_server(servicer: QueryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_QueryServiceServicer_to_server(servicer: QueryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class HistoryServiceStub:
     """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
     Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    EnableHistory: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.EnableHistoryRequest,
-        kvstore.v1.kv_pb2.EnableHistoryResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> HistoryServiceAsyncStub: ...
+    EnableHistory: _grpc.UnaryUnaryMultiCallable[_kv_pb2.EnableHistoryRequest, _kv_pb2.EnableHistoryResponse]
     """Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
     record the current values, and ListHistoryPolicies reports when the policy is ready. The call
     waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
     another policy covers some of the keys.
     """
-
-    DisableHistory: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DisableHistoryRequest,
-        kvstore.v1.kv_pb2.DisableHistoryResponse,
-    ]
+    DisableHistory: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DisableHistoryRequest, _kv_pb2.DisableHistoryResponse]
     """Removes a policy, and deletes its history. Current values stay. Needs the admin permission."""
-
-    ListHistoryPolicies: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListHistoryPoliciesRequest,
-        kvstore.v1.kv_pb2.ListHistoryPoliciesResponse,
-    ]
+    ListHistoryPolicies: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListHistoryPoliciesRequest, _kv_pb2.ListHistoryPoliciesResponse]
     """Lists the policies that cover keys which the user may read, in prefix order. Administrators see
     all policies.
     """
-
-    ListVersions: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListVersionsRequest,
-        kvstore.v1.kv_pb2.ListVersionsResponse,
-    ]
+    ListVersions: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListVersionsRequest, _kv_pb2.ListVersionsResponse]
     """Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
     first. The read is linearizable, and needs the permission to read the keys. Returns
     FAILED_PRECONDITION if no policy covers any of the keys.
     """
-
-    GetVersion: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetVersionRequest,
-        kvstore.v1.kv_pb2.GetVersionResponse,
-    ]
+    GetVersion: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetVersionRequest, _kv_pb2.GetVersionResponse]
     """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
-
-    PlanRollback: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PlanRollbackRequest,
-        kvstore.v1.kv_pb2.PlanRollbackResponse,
-    ]
+    PlanRollback: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PlanRollbackRequest, _kv_pb2.PlanRollbackResponse]
     """Computes one page of the steps that would return a prefix to its state at a time, and changes
     nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
     covers the entire prefix, or if the policy's history starts after that time.
     """
-
-    Rollback: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RollbackRequest,
-        kvstore.v1.kv_pb2.RollbackResponse,
-    ]
+    Rollback: _grpc.UnaryUnaryMultiCallable[_kv_pb2.RollbackRequest, _kv_pb2.RollbackResponse]
     """Writes past versions again, as one transaction. If a key does not have the expected version,
     nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
     to read and to write the keys.
     """
-
-    PurgeHistory: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PurgeHistoryRequest,
-        kvstore.v1.kv_pb2.PurgeHistoryResponse,
-    ]
+    PurgeHistory: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PurgeHistoryRequest, _kv_pb2.PurgeHistoryResponse]
     """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
     cluster version 7, a deleted key loses its entire history. Needs the admin permission.
     """
 
-class HistoryServiceAsyncStub:
+@_typing.type_check_only
+class HistoryServiceAsyncStub(HistoryServiceStub):
     """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
     Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
     """
 
-    EnableHistory: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.EnableHistoryRequest,
-        kvstore.v1.kv_pb2.EnableHistoryResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    EnableHistory: _aio.UnaryUnaryMultiCallable[_kv_pb2.EnableHistoryRequest, _kv_pb2.EnableHistoryResponse]  # type: ignore[assignment]
     """Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
     record the current values, and ListHistoryPolicies reports when the policy is ready. The call
     waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
     another policy covers some of the keys.
     """
-
-    DisableHistory: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DisableHistoryRequest,
-        kvstore.v1.kv_pb2.DisableHistoryResponse,
-    ]
+    DisableHistory: _aio.UnaryUnaryMultiCallable[_kv_pb2.DisableHistoryRequest, _kv_pb2.DisableHistoryResponse]  # type: ignore[assignment]
     """Removes a policy, and deletes its history. Current values stay. Needs the admin permission."""
-
-    ListHistoryPolicies: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListHistoryPoliciesRequest,
-        kvstore.v1.kv_pb2.ListHistoryPoliciesResponse,
-    ]
+    ListHistoryPolicies: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListHistoryPoliciesRequest, _kv_pb2.ListHistoryPoliciesResponse]  # type: ignore[assignment]
     """Lists the policies that cover keys which the user may read, in prefix order. Administrators see
     all policies.
     """
-
-    ListVersions: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListVersionsRequest,
-        kvstore.v1.kv_pb2.ListVersionsResponse,
-    ]
+    ListVersions: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListVersionsRequest, _kv_pb2.ListVersionsResponse]  # type: ignore[assignment]
     """Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
     first. The read is linearizable, and needs the permission to read the keys. Returns
     FAILED_PRECONDITION if no policy covers any of the keys.
     """
-
-    GetVersion: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetVersionRequest,
-        kvstore.v1.kv_pb2.GetVersionResponse,
-    ]
+    GetVersion: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetVersionRequest, _kv_pb2.GetVersionResponse]  # type: ignore[assignment]
     """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
-
-    PlanRollback: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PlanRollbackRequest,
-        kvstore.v1.kv_pb2.PlanRollbackResponse,
-    ]
+    PlanRollback: _aio.UnaryUnaryMultiCallable[_kv_pb2.PlanRollbackRequest, _kv_pb2.PlanRollbackResponse]  # type: ignore[assignment]
     """Computes one page of the steps that would return a prefix to its state at a time, and changes
     nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
     covers the entire prefix, or if the policy's history starts after that time.
     """
-
-    Rollback: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.RollbackRequest,
-        kvstore.v1.kv_pb2.RollbackResponse,
-    ]
+    Rollback: _aio.UnaryUnaryMultiCallable[_kv_pb2.RollbackRequest, _kv_pb2.RollbackResponse]  # type: ignore[assignment]
     """Writes past versions again, as one transaction. If a key does not have the expected version,
     nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
     to read and to write the keys.
     """
-
-    PurgeHistory: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.PurgeHistoryRequest,
-        kvstore.v1.kv_pb2.PurgeHistoryResponse,
-    ]
+    PurgeHistory: _aio.UnaryUnaryMultiCallable[_kv_pb2.PurgeHistoryRequest, _kv_pb2.PurgeHistoryResponse]  # type: ignore[assignment]
     """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
     cluster version 7, a deleted key loses its entire history. Needs the admin permission.
     """
 
-class HistoryServiceServicer(metaclass=abc.ABCMeta):
+class HistoryServiceServicer(metaclass=_abc_1.ABCMeta):
     """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
     Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def EnableHistory(
         self,
-        request: kvstore.v1.kv_pb2.EnableHistoryRequest,
+        request: _kv_pb2.EnableHistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.EnableHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.EnableHistoryResponse]]:
+    ) -> _typing.Union[_kv_pb2.EnableHistoryResponse, _abc.Awaitable[_kv_pb2.EnableHistoryResponse]]:
         """Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
         record the current values, and ListHistoryPolicies reports when the policy is ready. The call
         waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
         another policy covers some of the keys.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DisableHistory(
         self,
-        request: kvstore.v1.kv_pb2.DisableHistoryRequest,
+        request: _kv_pb2.DisableHistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.DisableHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DisableHistoryResponse]]:
+    ) -> _typing.Union[_kv_pb2.DisableHistoryResponse, _abc.Awaitable[_kv_pb2.DisableHistoryResponse]]:
         """Removes a policy, and deletes its history. Current values stay. Needs the admin permission."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListHistoryPolicies(
         self,
-        request: kvstore.v1.kv_pb2.ListHistoryPoliciesRequest,
+        request: _kv_pb2.ListHistoryPoliciesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ListHistoryPoliciesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListHistoryPoliciesResponse]]:
+    ) -> _typing.Union[_kv_pb2.ListHistoryPoliciesResponse, _abc.Awaitable[_kv_pb2.ListHistoryPoliciesResponse]]:
         """Lists the policies that cover keys which the user may read, in prefix order. Administrators see
         all policies.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListVersions(
         self,
-        request: kvstore.v1.kv_pb2.ListVersionsRequest,
+        request: _kv_pb2.ListVersionsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ListVersionsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListVersionsResponse]]:
+    ) -> _typing.Union[_kv_pb2.ListVersionsResponse, _abc.Awaitable[_kv_pb2.ListVersionsResponse]]:
         """Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
         first. The read is linearizable, and needs the permission to read the keys. Returns
         FAILED_PRECONDITION if no policy covers any of the keys.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetVersion(
         self,
-        request: kvstore.v1.kv_pb2.GetVersionRequest,
+        request: _kv_pb2.GetVersionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.GetVersionResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetVersionResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetVersionResponse, _abc.Awaitable[_kv_pb2.GetVersionResponse]]:
         """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PlanRollback(
         self,
-        request: kvstore.v1.kv_pb2.PlanRollbackRequest,
+        request: _kv_pb2.PlanRollbackRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.PlanRollbackResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PlanRollbackResponse]]:
+    ) -> _typing.Union[_kv_pb2.PlanRollbackResponse, _abc.Awaitable[_kv_pb2.PlanRollbackResponse]]:
         """Computes one page of the steps that would return a prefix to its state at a time, and changes
         nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
         covers the entire prefix, or if the policy's history starts after that time.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Rollback(
         self,
-        request: kvstore.v1.kv_pb2.RollbackRequest,
+        request: _kv_pb2.RollbackRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.RollbackResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.RollbackResponse]]:
+    ) -> _typing.Union[_kv_pb2.RollbackResponse, _abc.Awaitable[_kv_pb2.RollbackResponse]]:
         """Writes past versions again, as one transaction. If a key does not have the expected version,
         nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
         to read and to write the keys.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PurgeHistory(
         self,
-        request: kvstore.v1.kv_pb2.PurgeHistoryRequest,
+        request: _kv_pb2.PurgeHistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.PurgeHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PurgeHistoryResponse]]:
+    ) -> _typing.Union[_kv_pb2.PurgeHistoryResponse, _abc.Awaitable[_kv_pb2.PurgeHistoryResponse]]:
         """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
         cluster version 7, a deleted key loses its entire history. Needs the admin permission.
         """
 
-def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class PastStateServiceStub:
     """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
     version 7, and the permission to read the keys.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    ReadAt: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ReadAtRequest,
-        kvstore.v1.kv_pb2.ReadAtResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> PastStateServiceAsyncStub: ...
+    ReadAt: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ReadAtRequest, _kv_pb2.ReadAtResponse]
     """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
     same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
     policy covers all of the keys, or if their history does not reach that time, and
     INVALID_ARGUMENT if the time is in the future.
     """
-
-    CountVersions: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CountVersionsRequest,
-        kvstore.v1.kv_pb2.CountVersionsResponse,
-    ]
+    CountVersions: _grpc.UnaryUnaryMultiCallable[_kv_pb2.CountVersionsRequest, _kv_pb2.CountVersionsResponse]
     """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
     number of keys, so add up the counts until `next_page_token` is empty.
     """
 
-class PastStateServiceAsyncStub:
+@_typing.type_check_only
+class PastStateServiceAsyncStub(PastStateServiceStub):
     """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
     version 7, and the permission to read the keys.
     """
 
-    ReadAt: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ReadAtRequest,
-        kvstore.v1.kv_pb2.ReadAtResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    ReadAt: _aio.UnaryUnaryMultiCallable[_kv_pb2.ReadAtRequest, _kv_pb2.ReadAtResponse]  # type: ignore[assignment]
     """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
     same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
     policy covers all of the keys, or if their history does not reach that time, and
     INVALID_ARGUMENT if the time is in the future.
     """
-
-    CountVersions: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CountVersionsRequest,
-        kvstore.v1.kv_pb2.CountVersionsResponse,
-    ]
+    CountVersions: _aio.UnaryUnaryMultiCallable[_kv_pb2.CountVersionsRequest, _kv_pb2.CountVersionsResponse]  # type: ignore[assignment]
     """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
     number of keys, so add up the counts until `next_page_token` is empty.
     """
 
-class PastStateServiceServicer(metaclass=abc.ABCMeta):
+class PastStateServiceServicer(metaclass=_abc_1.ABCMeta):
     """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
     version 7, and the permission to read the keys.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReadAt(
         self,
-        request: kvstore.v1.kv_pb2.ReadAtRequest,
+        request: _kv_pb2.ReadAtRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ReadAtResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ReadAtResponse]]:
+    ) -> _typing.Union[_kv_pb2.ReadAtResponse, _abc.Awaitable[_kv_pb2.ReadAtResponse]]:
         """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
         same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
         policy covers all of the keys, or if their history does not reach that time, and
         INVALID_ARGUMENT if the time is in the future.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CountVersions(
         self,
-        request: kvstore.v1.kv_pb2.CountVersionsRequest,
+        request: _kv_pb2.CountVersionsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.CountVersionsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CountVersionsResponse]]:
+    ) -> _typing.Union[_kv_pb2.CountVersionsResponse, _abc.Awaitable[_kv_pb2.CountVersionsResponse]]:
         """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
         number of keys, so add up the counts until `next_page_token` is empty.
         """
 
-def add_PastStateServiceServicer_to_server(servicer: PastStateServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_PastStateServiceServicer_to_server(servicer: PastStateServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class PipelineServiceStub:
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
@@ -1187,227 +936,184 @@ class PipelineServiceStub:
     carry, which it does from cluster version 7.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Pipeline: grpc.UnaryStreamMultiCallable[
-        kvstore.v1.kv_pb2.PipelineRequest,
-        kvstore.v1.kv_pb2.PipelineResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> PipelineServiceAsyncStub: ...
+    Pipeline: _grpc.UnaryStreamMultiCallable[_kv_pb2.PipelineRequest, _kv_pb2.PipelineResponse]
     """Runs independent calls concurrently, and streams their results in the order of completion. Each
     call is authorized, limited, measured and traced like its unary RPC. The calls are neither
     ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
     started. The request is a single message, so the RPC also works over gRPC-Web.
     """
 
-class PipelineServiceAsyncStub:
+@_typing.type_check_only
+class PipelineServiceAsyncStub(PipelineServiceStub):
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
     carry, which it does from cluster version 7.
     """
 
-    Pipeline: grpc.aio.UnaryStreamMultiCallable[
-        kvstore.v1.kv_pb2.PipelineRequest,
-        kvstore.v1.kv_pb2.PipelineResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Pipeline: _aio.UnaryStreamMultiCallable[_kv_pb2.PipelineRequest, _kv_pb2.PipelineResponse]  # type: ignore[assignment]
     """Runs independent calls concurrently, and streams their results in the order of completion. Each
     call is authorized, limited, measured and traced like its unary RPC. The calls are neither
     ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
     started. The request is a single message, so the RPC also works over gRPC-Web.
     """
 
-class PipelineServiceServicer(metaclass=abc.ABCMeta):
+class PipelineServiceServicer(metaclass=_abc_1.ABCMeta):
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
     carry, which it does from cluster version 7.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Pipeline(
         self,
-        request: kvstore.v1.kv_pb2.PipelineRequest,
+        request: _kv_pb2.PipelineRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[kvstore.v1.kv_pb2.PipelineResponse], collections.abc.AsyncIterator[kvstore.v1.kv_pb2.PipelineResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_kv_pb2.PipelineResponse], _abc.AsyncIterator[_kv_pb2.PipelineResponse]]:
         """Runs independent calls concurrently, and streams their results in the order of completion. Each
         call is authorized, limited, measured and traced like its unary RPC. The calls are neither
         ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
         started. The request is a single message, so the RPC also works over gRPC-Web.
         """
 
-def add_PipelineServiceServicer_to_server(servicer: PipelineServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_PipelineServiceServicer_to_server(servicer: PipelineServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class AggregationServiceStub:
     """Computes totals over the documents of a query. Needs cluster version 6."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Aggregate: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.AggregateRequest,
-        kvstore.v1.kv_pb2.AggregateResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> AggregationServiceAsyncStub: ...
+    Aggregate: _grpc.UnaryUnaryMultiCallable[_kv_pb2.AggregateRequest, _kv_pb2.AggregateResponse]
     """Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
     their fields. Filters, plans, consistency levels and permissions are the same as in Query.
     """
 
-class AggregationServiceAsyncStub:
+@_typing.type_check_only
+class AggregationServiceAsyncStub(AggregationServiceStub):
     """Computes totals over the documents of a query. Needs cluster version 6."""
 
-    Aggregate: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.AggregateRequest,
-        kvstore.v1.kv_pb2.AggregateResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Aggregate: _aio.UnaryUnaryMultiCallable[_kv_pb2.AggregateRequest, _kv_pb2.AggregateResponse]  # type: ignore[assignment]
     """Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
     their fields. Filters, plans, consistency levels and permissions are the same as in Query.
     """
 
-class AggregationServiceServicer(metaclass=abc.ABCMeta):
+class AggregationServiceServicer(metaclass=_abc_1.ABCMeta):
     """Computes totals over the documents of a query. Needs cluster version 6."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Aggregate(
         self,
-        request: kvstore.v1.kv_pb2.AggregateRequest,
+        request: _kv_pb2.AggregateRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.AggregateResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.AggregateResponse]]:
+    ) -> _typing.Union[_kv_pb2.AggregateResponse, _abc.Awaitable[_kv_pb2.AggregateResponse]]:
         """Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
         their fields. Filters, plans, consistency levels and permissions are the same as in Query.
         """
 
-def add_AggregationServiceServicer_to_server(servicer: AggregationServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_AggregationServiceServicer_to_server(servicer: AggregationServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class UsageServiceStub:
     """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
     version 6.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    GetUsage: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetUsageRequest,
-        kvstore.v1.kv_pb2.GetUsageResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> UsageServiceAsyncStub: ...
+    GetUsage: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetUsageRequest, _kv_pb2.GetUsageResponse]
     """Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
     the permission to read all keys with the prefix.
     """
-
-    GetActivity: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetActivityRequest,
-        kvstore.v1.kv_pb2.GetActivityResponse,
-    ]
+    GetActivity: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetActivityRequest, _kv_pb2.GetActivityResponse]
     """Lists the busiest keys and users of all nodes, from samples of recent requests. Needs the observe
     permission.
     """
-
-    SetQuota: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.SetQuotaRequest,
-        kvstore.v1.kv_pb2.SetQuotaResponse,
-    ]
+    SetQuota: _grpc.UnaryUnaryMultiCallable[_kv_pb2.SetQuotaRequest, _kv_pb2.SetQuotaResponse]
     """Creates a quota, or replaces its limits. The shards first count the existing keys, and ListQuotas
     reports when the quota is ready. Needs the admin permission.
 
     Over a quota, a write that adds data fails with RESOURCE_EXHAUSTED, the reason QUOTA, and the
     metadata `quota` and `tenant`. Clients do not retry that error.
     """
-
-    DeleteQuota: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DeleteQuotaRequest,
-        kvstore.v1.kv_pb2.DeleteQuotaResponse,
-    ]
+    DeleteQuota: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DeleteQuotaRequest, _kv_pb2.DeleteQuotaResponse]
     """Removes a quota. Needs the admin permission."""
-
-    ListQuotas: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListQuotasRequest,
-        kvstore.v1.kv_pb2.ListQuotasResponse,
-    ]
+    ListQuotas: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListQuotasRequest, _kv_pb2.ListQuotasResponse]
     """Lists the quotas that cover keys which the user may read. Administrators see all quotas."""
-
-    ListTenants: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListTenantsRequest,
-        kvstore.v1.kv_pb2.ListTenantsResponse,
-    ]
+    ListTenants: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListTenantsRequest, _kv_pb2.ListTenantsResponse]
     """Reads one page of the tenants that have a quota and data, with their exact usage. It lists only
     tenants whose keys the user may read.
     """
 
-class UsageServiceAsyncStub:
+@_typing.type_check_only
+class UsageServiceAsyncStub(UsageServiceStub):
     """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
     version 6.
     """
 
-    GetUsage: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetUsageRequest,
-        kvstore.v1.kv_pb2.GetUsageResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    GetUsage: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetUsageRequest, _kv_pb2.GetUsageResponse]  # type: ignore[assignment]
     """Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
     the permission to read all keys with the prefix.
     """
-
-    GetActivity: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.GetActivityRequest,
-        kvstore.v1.kv_pb2.GetActivityResponse,
-    ]
+    GetActivity: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetActivityRequest, _kv_pb2.GetActivityResponse]  # type: ignore[assignment]
     """Lists the busiest keys and users of all nodes, from samples of recent requests. Needs the observe
     permission.
     """
-
-    SetQuota: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.SetQuotaRequest,
-        kvstore.v1.kv_pb2.SetQuotaResponse,
-    ]
+    SetQuota: _aio.UnaryUnaryMultiCallable[_kv_pb2.SetQuotaRequest, _kv_pb2.SetQuotaResponse]  # type: ignore[assignment]
     """Creates a quota, or replaces its limits. The shards first count the existing keys, and ListQuotas
     reports when the quota is ready. Needs the admin permission.
 
     Over a quota, a write that adds data fails with RESOURCE_EXHAUSTED, the reason QUOTA, and the
     metadata `quota` and `tenant`. Clients do not retry that error.
     """
-
-    DeleteQuota: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.DeleteQuotaRequest,
-        kvstore.v1.kv_pb2.DeleteQuotaResponse,
-    ]
+    DeleteQuota: _aio.UnaryUnaryMultiCallable[_kv_pb2.DeleteQuotaRequest, _kv_pb2.DeleteQuotaResponse]  # type: ignore[assignment]
     """Removes a quota. Needs the admin permission."""
-
-    ListQuotas: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListQuotasRequest,
-        kvstore.v1.kv_pb2.ListQuotasResponse,
-    ]
+    ListQuotas: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListQuotasRequest, _kv_pb2.ListQuotasResponse]  # type: ignore[assignment]
     """Lists the quotas that cover keys which the user may read. Administrators see all quotas."""
-
-    ListTenants: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ListTenantsRequest,
-        kvstore.v1.kv_pb2.ListTenantsResponse,
-    ]
+    ListTenants: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListTenantsRequest, _kv_pb2.ListTenantsResponse]  # type: ignore[assignment]
     """Reads one page of the tenants that have a quota and data, with their exact usage. It lists only
     tenants whose keys the user may read.
     """
 
-class UsageServiceServicer(metaclass=abc.ABCMeta):
+class UsageServiceServicer(metaclass=_abc_1.ABCMeta):
     """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
     version 6.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetUsage(
         self,
-        request: kvstore.v1.kv_pb2.GetUsageRequest,
+        request: _kv_pb2.GetUsageRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.GetUsageResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetUsageResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetUsageResponse, _abc.Awaitable[_kv_pb2.GetUsageResponse]]:
         """Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
         the permission to read all keys with the prefix.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetActivity(
         self,
-        request: kvstore.v1.kv_pb2.GetActivityRequest,
+        request: _kv_pb2.GetActivityRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.GetActivityResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetActivityResponse]]:
+    ) -> _typing.Union[_kv_pb2.GetActivityResponse, _abc.Awaitable[_kv_pb2.GetActivityResponse]]:
         """Lists the busiest keys and users of all nodes, from samples of recent requests. Needs the observe
         permission.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetQuota(
         self,
-        request: kvstore.v1.kv_pb2.SetQuotaRequest,
+        request: _kv_pb2.SetQuotaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.SetQuotaResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.SetQuotaResponse]]:
+    ) -> _typing.Union[_kv_pb2.SetQuotaResponse, _abc.Awaitable[_kv_pb2.SetQuotaResponse]]:
         """Creates a quota, or replaces its limits. The shards first count the existing keys, and ListQuotas
         reports when the quota is ready. Needs the admin permission.
 
@@ -1415,30 +1121,30 @@ class UsageServiceServicer(metaclass=abc.ABCMeta):
         metadata `quota` and `tenant`. Clients do not retry that error.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteQuota(
         self,
-        request: kvstore.v1.kv_pb2.DeleteQuotaRequest,
+        request: _kv_pb2.DeleteQuotaRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.DeleteQuotaResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DeleteQuotaResponse]]:
+    ) -> _typing.Union[_kv_pb2.DeleteQuotaResponse, _abc.Awaitable[_kv_pb2.DeleteQuotaResponse]]:
         """Removes a quota. Needs the admin permission."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListQuotas(
         self,
-        request: kvstore.v1.kv_pb2.ListQuotasRequest,
+        request: _kv_pb2.ListQuotasRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ListQuotasResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListQuotasResponse]]:
+    ) -> _typing.Union[_kv_pb2.ListQuotasResponse, _abc.Awaitable[_kv_pb2.ListQuotasResponse]]:
         """Lists the quotas that cover keys which the user may read. Administrators see all quotas."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListTenants(
         self,
-        request: kvstore.v1.kv_pb2.ListTenantsRequest,
+        request: _kv_pb2.ListTenantsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ListTenantsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListTenantsResponse]]:
+    ) -> _typing.Union[_kv_pb2.ListTenantsResponse, _abc.Awaitable[_kv_pb2.ListTenantsResponse]]:
         """Reads one page of the tenants that have a quota and data, with their exact usage. It lists only
         tenants whose keys the user may read.
         """
 
-def add_UsageServiceServicer_to_server(servicer: UsageServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_UsageServiceServicer_to_server(servicer: UsageServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -3,464 +3,516 @@
 isort:skip_file
 The administration API. The calls that manage users, roles and tokens also have REST paths."""
 
-import builtins
-import collections.abc
-import google.protobuf.descriptor
-import google.protobuf.internal.containers
-import google.protobuf.message
-import typing
+from collections import abc as _abc
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
+import builtins as _builtins
+import sys
+import typing as _typing
 
-DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+if sys.version_info >= (3, 11):
+    from typing import TypeAlias as _TypeAlias, Never as _Never
+else:
+    from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
-@typing.final
-class StatusRequest(google.protobuf.message.Message):
+DESCRIPTOR: _descriptor.FileDescriptor
+
+@_typing.final
+class StatusRequest(_message.Message):
     """Requests the node's status."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatusRequest = StatusRequest
+Global___StatusRequest: _TypeAlias = StatusRequest  # noqa: Y015
 
-@typing.final
-class StatusResponse(google.protobuf.message.Message):
+@_typing.final
+class StatusResponse(_message.Message):
     """The node's status."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class EngineFiguresEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class EngineFiguresEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.float
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.float
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.float = ...,
+            key: _builtins.str = ...,
+            value: _builtins.float = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    NODE_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    ENGINE_FIELD_NUMBER: builtins.int
-    READY_FIELD_NUMBER: builtins.int
-    NOT_READY_REASON_FIELD_NUMBER: builtins.int
-    WRITABLE_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    UPTIME_SECONDS_FIELD_NUMBER: builtins.int
-    DISK_BYTES_FIELD_NUMBER: builtins.int
-    MEMORY_BYTES_FIELD_NUMBER: builtins.int
-    ENGINE_FIGURES_FIELD_NUMBER: builtins.int
-    DAMAGE_FIELD_NUMBER: builtins.int
-    BACKUP_SECONDS_FIELD_NUMBER: builtins.int
-    BACKUP_TROUBLE_FIELD_NUMBER: builtins.int
-    ALARMS_FIELD_NUMBER: builtins.int
-    NOW_MS_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    NOT_READY_REASON_FIELD_NUMBER: _builtins.int
+    WRITABLE_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    UPTIME_SECONDS_FIELD_NUMBER: _builtins.int
+    DISK_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    ENGINE_FIGURES_FIELD_NUMBER: _builtins.int
+    DAMAGE_FIELD_NUMBER: _builtins.int
+    BACKUP_SECONDS_FIELD_NUMBER: _builtins.int
+    BACKUP_TROUBLE_FIELD_NUMBER: _builtins.int
+    ALARMS_FIELD_NUMBER: _builtins.int
+    NOW_MS_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The node's id (kvstore.node.id)."""
-    version: builtins.str
+    version: _builtins.str
     """The node's release version."""
-    engine: builtins.str
+    engine: _builtins.str
     """The storage engine: lsm, sled or memory."""
-    ready: builtins.bool
+    ready: _builtins.bool
     """Whether the node serves requests. False while it is starting or shutting down, and after a disk
     failure.
     """
-    not_ready_reason: builtins.str
+    not_ready_reason: _builtins.str
     """Why the node is not ready. Empty if it is ready."""
-    writable: builtins.bool
+    writable: _builtins.bool
     """Whether the node accepts writes. False while the disk is full or a local shard has no leader,
     and after a failed disk write or sync.
     """
-    shards: builtins.int
+    shards: _builtins.int
     """Number of shards."""
-    uptime_seconds: builtins.float
+    uptime_seconds: _builtins.float
     """Seconds since the node started."""
-    disk_bytes: builtins.float
+    disk_bytes: _builtins.float
     """Bytes on disk."""
-    memory_bytes: builtins.float
+    memory_bytes: _builtins.float
     """Bytes of memory used for data and caches."""
-    backup_seconds: builtins.float
+    backup_seconds: _builtins.float
     """The start time of the latest scheduled backup, in seconds since the Unix epoch. 0 if there is
     none.
     """
-    backup_trouble: builtins.str
+    backup_trouble: _builtins.str
     """A human-readable reason why the last scheduled backup failed. Empty if it did not fail."""
-    now_ms: builtins.int
+    now_ms: _builtins.int
     """The node's clock, in milliseconds since the Unix epoch."""
-    @property
-    def engine_figures(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.float]:
+    @_builtins.property
+    def engine_figures(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
         """Storage engine statistics by name, for display. The names may change between releases."""
 
-    @property
-    def damage(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def damage(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Human-readable descriptions of the node's corrupt files and of what happens to their shards.
         Quarantined files stay in this list until an operator deletes them.
         """
 
-    @property
-    def alarms(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Alarm]:
+    @_builtins.property
+    def alarms(self) -> _containers.RepeatedCompositeFieldContainer[Global___Alarm]:
         """The alarms raised by this node, most urgent first."""
 
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        version: builtins.str = ...,
-        engine: builtins.str = ...,
-        ready: builtins.bool = ...,
-        not_ready_reason: builtins.str = ...,
-        writable: builtins.bool = ...,
-        shards: builtins.int = ...,
-        uptime_seconds: builtins.float = ...,
-        disk_bytes: builtins.float = ...,
-        memory_bytes: builtins.float = ...,
-        engine_figures: collections.abc.Mapping[builtins.str, builtins.float] | None = ...,
-        damage: collections.abc.Iterable[builtins.str] | None = ...,
-        backup_seconds: builtins.float = ...,
-        backup_trouble: builtins.str = ...,
-        alarms: collections.abc.Iterable[global___Alarm] | None = ...,
-        now_ms: builtins.int = ...,
+        node: _builtins.str = ...,
+        version: _builtins.str = ...,
+        engine: _builtins.str = ...,
+        ready: _builtins.bool = ...,
+        not_ready_reason: _builtins.str = ...,
+        writable: _builtins.bool = ...,
+        shards: _builtins.int = ...,
+        uptime_seconds: _builtins.float = ...,
+        disk_bytes: _builtins.float = ...,
+        memory_bytes: _builtins.float = ...,
+        engine_figures: _abc.Mapping[_builtins.str, _builtins.float] | None = ...,
+        damage: _abc.Iterable[_builtins.str] | None = ...,
+        backup_seconds: _builtins.float = ...,
+        backup_trouble: _builtins.str = ...,
+        alarms: _abc.Iterable[Global___Alarm] | None = ...,
+        now_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "backup_seconds", b"backup_seconds", "backup_trouble", b"backup_trouble", "damage", b"damage", "disk_bytes", b"disk_bytes", "engine", b"engine", "engine_figures", b"engine_figures", "memory_bytes", b"memory_bytes", "node", b"node", "not_ready_reason", b"not_ready_reason", "now_ms", b"now_ms", "ready", b"ready", "shards", b"shards", "uptime_seconds", b"uptime_seconds", "version", b"version", "writable", b"writable"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "backup_seconds", b"backup_seconds", "backup_trouble", b"backup_trouble", "damage", b"damage", "disk_bytes", b"disk_bytes", "engine", b"engine", "engine_figures", b"engine_figures", "memory_bytes", b"memory_bytes", "node", b"node", "not_ready_reason", b"not_ready_reason", "now_ms", b"now_ms", "ready", b"ready", "shards", b"shards", "uptime_seconds", b"uptime_seconds", "version", b"version", "writable", b"writable"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StatusResponse = StatusResponse
+Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
 
-@typing.final
-class Alarm(google.protobuf.message.Message):
+@_typing.final
+class Alarm(_message.Message):
     """A problem that needs an operator's attention, and its remedy."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    SEVERITY_FIELD_NUMBER: builtins.int
-    TEXT_FIELD_NUMBER: builtins.int
-    REMEDY_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    SEVERITY_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    REMEDY_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """A stable identifier from the alarm reference, such as no_leader or disk_full. Later releases
     may add more.
     """
-    severity: builtins.str
+    severity: _builtins.str
     """"page" (act now) or "warn" (act within days)."""
-    text: builtins.str
+    text: _builtins.str
     """A human-readable description of the problem."""
-    remedy: builtins.str
+    remedy: _builtins.str
     """Human-readable advice on how to fix the problem."""
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that raise this alarm, ordered by id."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        severity: builtins.str = ...,
-        text: builtins.str = ...,
-        remedy: builtins.str = ...,
-        nodes: collections.abc.Iterable[builtins.str] | None = ...,
+        name: _builtins.str = ...,
+        severity: _builtins.str = ...,
+        text: _builtins.str = ...,
+        remedy: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "nodes", b"nodes", "remedy", b"remedy", "severity", b"severity", "text", b"text"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "nodes", b"nodes", "remedy", b"remedy", "severity", b"severity", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Alarm = Alarm
+Global___Alarm: _TypeAlias = Alarm  # noqa: Y015
 
-@typing.final
-class ObserveRequest(google.protobuf.message.Message):
+@_typing.final
+class ObserveRequest(_message.Message):
     """Requests the cluster's alarms and current metrics."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObserveRequest = ObserveRequest
+Global___ObserveRequest: _TypeAlias = ObserveRequest  # noqa: Y015
 
-@typing.final
-class ObserveResponse(google.protobuf.message.Message):
+@_typing.final
+class ObserveResponse(_message.Message):
     """The alarms and metrics of all nodes, limited to 64 KiB."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ALARMS_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    SILENT_FIELD_NUMBER: builtins.int
-    LEFT_OUT_FIELD_NUMBER: builtins.int
-    left_out: builtins.int
+    ALARMS_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
+    left_out: _builtins.int
     """The number of alarms and nodes omitted because of the size limit."""
-    @property
-    def alarms(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Alarm]:
+    @_builtins.property
+    def alarms(self) -> _containers.RepeatedCompositeFieldContainer[Global___Alarm]:
         """The alarms, most urgent first."""
 
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeFigures]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeFigures]:
         """The nodes that responded, ordered by id."""
 
-    @property
-    def silent(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SilentNode]:
+    @_builtins.property
+    def silent(self) -> _containers.RepeatedCompositeFieldContainer[Global___SilentNode]:
         """The nodes that did not respond, ordered by id."""
 
     def __init__(
         self,
         *,
-        alarms: collections.abc.Iterable[global___Alarm] | None = ...,
-        nodes: collections.abc.Iterable[global___NodeFigures] | None = ...,
-        silent: collections.abc.Iterable[global___SilentNode] | None = ...,
-        left_out: builtins.int = ...,
+        alarms: _abc.Iterable[Global___Alarm] | None = ...,
+        nodes: _abc.Iterable[Global___NodeFigures] | None = ...,
+        silent: _abc.Iterable[Global___SilentNode] | None = ...,
+        left_out: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "left_out", b"left_out", "nodes", b"nodes", "silent", b"silent"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "left_out", b"left_out", "nodes", b"nodes", "silent", b"silent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ObserveResponse = ObserveResponse
+Global___ObserveResponse: _TypeAlias = ObserveResponse  # noqa: Y015
 
-@typing.final
-class NodeFigures(google.protobuf.message.Message):
+@_typing.final
+class NodeFigures(_message.Message):
     """A node's current metrics. Rates and latencies cover the last 10 seconds."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    RELEASE_FIELD_NUMBER: builtins.int
-    LEADERS_FIELD_NUMBER: builtins.int
-    CALLS_FIELD_NUMBER: builtins.int
-    ERRORS_FIELD_NUMBER: builtins.int
-    P99_SECONDS_FIELD_NUMBER: builtins.int
-    SYNC_P99_SECONDS_FIELD_NUMBER: builtins.int
-    DISK_TOTAL_BYTES_FIELD_NUMBER: builtins.int
-    DISK_FREE_BYTES_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    LEADERS_FIELD_NUMBER: _builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    ERRORS_FIELD_NUMBER: _builtins.int
+    P99_SECONDS_FIELD_NUMBER: _builtins.int
+    SYNC_P99_SECONDS_FIELD_NUMBER: _builtins.int
+    DISK_TOTAL_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    release: builtins.str
+    release: _builtins.str
     """The release that the node runs."""
-    leaders: builtins.int
+    leaders: _builtins.int
     """The number of shards that the node leads."""
-    calls: builtins.float
+    calls: _builtins.float
     """Calls and session operations per second, excluding Watch and Poll."""
-    errors: builtins.float
+    errors: _builtins.float
     """Calls and session operations per second that the node failed to serve."""
-    p99_seconds: builtins.float
+    p99_seconds: _builtins.float
     """The estimated p99 call latency, in seconds. Absent if there were no calls."""
-    sync_p99_seconds: builtins.float
+    sync_p99_seconds: _builtins.float
     """The estimated p99 latency of write-ahead log syncs, in seconds. Absent if there were no syncs."""
-    disk_total_bytes: builtins.float
+    disk_total_bytes: _builtins.float
     """The size of the data disk without reserved blocks, in bytes. 0 if nothing is stored on disk."""
-    disk_free_bytes: builtins.float
+    disk_free_bytes: _builtins.float
     """The free space on the data disk, in bytes."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        release: builtins.str = ...,
-        leaders: builtins.int = ...,
-        calls: builtins.float = ...,
-        errors: builtins.float = ...,
-        p99_seconds: builtins.float | None = ...,
-        sync_p99_seconds: builtins.float | None = ...,
-        disk_total_bytes: builtins.float = ...,
-        disk_free_bytes: builtins.float = ...,
+        id: _builtins.str = ...,
+        release: _builtins.str = ...,
+        leaders: _builtins.int = ...,
+        calls: _builtins.float = ...,
+        errors: _builtins.float = ...,
+        p99_seconds: _builtins.float | None = ...,
+        sync_p99_seconds: _builtins.float | None = ...,
+        disk_total_bytes: _builtins.float = ...,
+        disk_free_bytes: _builtins.float = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_p99_seconds", b"_p99_seconds", "_sync_p99_seconds", b"_sync_p99_seconds", "p99_seconds", b"p99_seconds", "sync_p99_seconds", b"sync_p99_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_p99_seconds", b"_p99_seconds", "_sync_p99_seconds", b"_sync_p99_seconds", "calls", b"calls", "disk_free_bytes", b"disk_free_bytes", "disk_total_bytes", b"disk_total_bytes", "errors", b"errors", "id", b"id", "leaders", b"leaders", "p99_seconds", b"p99_seconds", "release", b"release", "sync_p99_seconds", b"sync_p99_seconds"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_p99_seconds", b"_p99_seconds"]) -> typing.Literal["p99_seconds"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_sync_p99_seconds", b"_sync_p99_seconds"]) -> typing.Literal["sync_p99_seconds"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_p99_seconds", b"_p99_seconds", "_sync_p99_seconds", b"_sync_p99_seconds", "p99_seconds", b"p99_seconds", "sync_p99_seconds", b"sync_p99_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_p99_seconds", b"_p99_seconds", "_sync_p99_seconds", b"_sync_p99_seconds", "calls", b"calls", "disk_free_bytes", b"disk_free_bytes", "disk_total_bytes", b"disk_total_bytes", "errors", b"errors", "id", b"id", "leaders", b"leaders", "p99_seconds", b"p99_seconds", "release", b"release", "sync_p99_seconds", b"sync_p99_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__p99_seconds: _TypeAlias = _typing.Literal["p99_seconds"]  # noqa: Y015
+    _WhichOneofArgType__p99_seconds: _TypeAlias = _typing.Literal["_p99_seconds", b"_p99_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__sync_p99_seconds: _TypeAlias = _typing.Literal["sync_p99_seconds"]  # noqa: Y015
+    _WhichOneofArgType__sync_p99_seconds: _TypeAlias = _typing.Literal["_sync_p99_seconds", b"_sync_p99_seconds"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__p99_seconds) -> _WhichOneofReturnType__p99_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__sync_p99_seconds) -> _WhichOneofReturnType__sync_p99_seconds | None: ...
 
-global___NodeFigures = NodeFigures
+Global___NodeFigures: _TypeAlias = NodeFigures  # noqa: Y015
 
-@typing.final
-class SilentNode(google.protobuf.message.Message):
+@_typing.final
+class SilentNode(_message.Message):
     """A node that did not respond."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    reason: builtins.str
+    reason: _builtins.str
     """A human-readable reason why there was no response."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        reason: builtins.str = ...,
+        id: _builtins.str = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "reason", b"reason"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SilentNode = SilentNode
+Global___SilentNode: _TypeAlias = SilentNode  # noqa: Y015
 
-@typing.final
-class GetMetricsHistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class GetMetricsHistoryRequest(_message.Message):
     """Selects the nodes, the time window and the resolution of a metrics history."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    WINDOW_SECONDS_FIELD_NUMBER: builtins.int
-    MAX_POINTS_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    WINDOW_SECONDS_FIELD_NUMBER: _builtins.int
+    MAX_POINTS_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The id of the only node to include. Empty for all nodes."""
-    window_seconds: builtins.int
+    window_seconds: _builtins.int
     """The length of the window, which ends now: at most 3600 seconds. 0 means 3600."""
-    max_points: builtins.int
+    max_points: _builtins.int
     """The maximum number of points in a series: at most 360. 0 means 120. A response has fewer points
     if they would be less than 4 seconds apart, or if all nodes together would exceed 6,000 points.
     """
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        window_seconds: builtins.int = ...,
-        max_points: builtins.int = ...,
+        node: _builtins.str = ...,
+        window_seconds: _builtins.int = ...,
+        max_points: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["max_points", b"max_points", "node", b"node", "window_seconds", b"window_seconds"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_points", b"max_points", "node", b"node", "window_seconds", b"window_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetMetricsHistoryRequest = GetMetricsHistoryRequest
+Global___GetMetricsHistoryRequest: _TypeAlias = GetMetricsHistoryRequest  # noqa: Y015
 
-@typing.final
-class GetMetricsHistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class GetMetricsHistoryResponse(_message.Message):
     """Aligned time series. All series have the same number of points, oldest first."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_MS_FIELD_NUMBER: builtins.int
-    STEP_MS_FIELD_NUMBER: builtins.int
-    POINTS_FIELD_NUMBER: builtins.int
-    CLUSTER_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    SILENT_FIELD_NUMBER: builtins.int
-    start_ms: builtins.int
+    START_MS_FIELD_NUMBER: _builtins.int
+    STEP_MS_FIELD_NUMBER: _builtins.int
+    POINTS_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
+    start_ms: _builtins.int
     """The start of the first point, in milliseconds since the Unix epoch on the responding node's
     clock. Point i covers `step_ms` from `start_ms + i * step_ms`. The last point may be incomplete.
     """
-    step_ms: builtins.int
+    step_ms: _builtins.int
     """The length of each point's interval, in milliseconds."""
-    points: builtins.int
+    points: _builtins.int
     """The number of points in each series."""
-    @property
-    def cluster(self) -> global___MetricSeries:
+    @_builtins.property
+    def cluster(self) -> Global___MetricSeries:
         """All of `nodes` together. Rates and sizes are sums, percentiles come from the merged histograms,
         and replication lag and stalls are maxima.
         """
 
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHistory]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeHistory]:
         """The nodes, ordered by id. A silent node is included only if other nodes reported its
         replication lag.
         """
 
-    @property
-    def silent(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SilentNode]:
+    @_builtins.property
+    def silent(self) -> _containers.RepeatedCompositeFieldContainer[Global___SilentNode]:
         """The nodes whose history is missing, ordered by id."""
 
     def __init__(
         self,
         *,
-        start_ms: builtins.int = ...,
-        step_ms: builtins.int = ...,
-        points: builtins.int = ...,
-        cluster: global___MetricSeries | None = ...,
-        nodes: collections.abc.Iterable[global___NodeHistory] | None = ...,
-        silent: collections.abc.Iterable[global___SilentNode] | None = ...,
+        start_ms: _builtins.int = ...,
+        step_ms: _builtins.int = ...,
+        points: _builtins.int = ...,
+        cluster: Global___MetricSeries | None = ...,
+        nodes: _abc.Iterable[Global___NodeHistory] | None = ...,
+        silent: _abc.Iterable[Global___SilentNode] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["cluster", b"cluster"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cluster", b"cluster", "nodes", b"nodes", "points", b"points", "silent", b"silent", "start_ms", b"start_ms", "step_ms", b"step_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "nodes", b"nodes", "points", b"points", "silent", b"silent", "start_ms", b"start_ms", "step_ms", b"step_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetMetricsHistoryResponse = GetMetricsHistoryResponse
+Global___GetMetricsHistoryResponse: _TypeAlias = GetMetricsHistoryResponse  # noqa: Y015
 
-@typing.final
-class NodeHistory(google.protobuf.message.Message):
+@_typing.final
+class NodeHistory(_message.Message):
     """The metrics history of one node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    SERIES_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    SERIES_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    @property
-    def series(self) -> global___MetricSeries:
+    @_builtins.property
+    def series(self) -> Global___MetricSeries:
         """The node's metrics."""
 
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        series: global___MetricSeries | None = ...,
+        id: _builtins.str = ...,
+        series: Global___MetricSeries | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["series", b"series"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "series", b"series"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["series", b"series"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "series", b"series"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NodeHistory = NodeHistory
+Global___NodeHistory: _TypeAlias = NodeHistory  # noqa: Y015
 
-@typing.final
-class MetricSeries(google.protobuf.message.Message):
+@_typing.final
+class MetricSeries(_message.Message):
     """One value per point for each metric. NaN is a gap: the node was not running, or there was nothing
     to measure, such as a latency without requests. A request counts on the node that received it.
     Watch, Poll, Stats, GetRing and admin calls are not counted.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    READS_FIELD_NUMBER: builtins.int
-    WRITES_FIELD_NUMBER: builtins.int
-    ERRORS_FIELD_NUMBER: builtins.int
-    P50_SECONDS_FIELD_NUMBER: builtins.int
-    P99_SECONDS_FIELD_NUMBER: builtins.int
-    SYNC_P99_SECONDS_FIELD_NUMBER: builtins.int
-    LAG_ENTRIES_FIELD_NUMBER: builtins.int
-    DISK_USED_BYTES_FIELD_NUMBER: builtins.int
-    DISK_FREE_BYTES_FIELD_NUMBER: builtins.int
-    MEMORY_BYTES_FIELD_NUMBER: builtins.int
-    STALL_SECONDS_FIELD_NUMBER: builtins.int
-    @property
-    def reads(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    READS_FIELD_NUMBER: _builtins.int
+    WRITES_FIELD_NUMBER: _builtins.int
+    ERRORS_FIELD_NUMBER: _builtins.int
+    P50_SECONDS_FIELD_NUMBER: _builtins.int
+    P99_SECONDS_FIELD_NUMBER: _builtins.int
+    SYNC_P99_SECONDS_FIELD_NUMBER: _builtins.int
+    LAG_ENTRIES_FIELD_NUMBER: _builtins.int
+    DISK_USED_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_FREE_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    STALL_SECONDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def reads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """Read requests per second, including failed requests."""
 
-    @property
-    def writes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def writes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """Write requests per second, including failed requests."""
 
-    @property
-    def errors(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def errors(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """Requests per second that the node failed to serve."""
 
-    @property
-    def p50_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def p50_seconds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The estimated median request latency, in seconds."""
 
-    @property
-    def p99_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def p99_seconds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The estimated p99 request latency, in seconds."""
 
-    @property
-    def sync_p99_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def sync_p99_seconds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The estimated p99 latency of write-ahead log syncs, in seconds."""
 
-    @property
-    def lag_entries(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def lag_entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The largest number of log entries that a replica on the node had yet to receive or to apply."""
 
-    @property
-    def disk_used_bytes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def disk_used_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The size of the node's data on disk, in bytes."""
 
-    @property
-    def disk_free_bytes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def disk_free_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The free space on the data disk, in bytes."""
 
-    @property
-    def memory_bytes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def memory_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The resident memory of the process, in bytes."""
 
-    @property
-    def stall_seconds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.float]:
+    @_builtins.property
+    def stall_seconds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """The longest time by which a timer fired late, in seconds. It rises if the process is throttled,
         swapping or short of CPU.
         """
@@ -468,62 +520,70 @@ class MetricSeries(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        reads: collections.abc.Iterable[builtins.float] | None = ...,
-        writes: collections.abc.Iterable[builtins.float] | None = ...,
-        errors: collections.abc.Iterable[builtins.float] | None = ...,
-        p50_seconds: collections.abc.Iterable[builtins.float] | None = ...,
-        p99_seconds: collections.abc.Iterable[builtins.float] | None = ...,
-        sync_p99_seconds: collections.abc.Iterable[builtins.float] | None = ...,
-        lag_entries: collections.abc.Iterable[builtins.float] | None = ...,
-        disk_used_bytes: collections.abc.Iterable[builtins.float] | None = ...,
-        disk_free_bytes: collections.abc.Iterable[builtins.float] | None = ...,
-        memory_bytes: collections.abc.Iterable[builtins.float] | None = ...,
-        stall_seconds: collections.abc.Iterable[builtins.float] | None = ...,
+        reads: _abc.Iterable[_builtins.float] | None = ...,
+        writes: _abc.Iterable[_builtins.float] | None = ...,
+        errors: _abc.Iterable[_builtins.float] | None = ...,
+        p50_seconds: _abc.Iterable[_builtins.float] | None = ...,
+        p99_seconds: _abc.Iterable[_builtins.float] | None = ...,
+        sync_p99_seconds: _abc.Iterable[_builtins.float] | None = ...,
+        lag_entries: _abc.Iterable[_builtins.float] | None = ...,
+        disk_used_bytes: _abc.Iterable[_builtins.float] | None = ...,
+        disk_free_bytes: _abc.Iterable[_builtins.float] | None = ...,
+        memory_bytes: _abc.Iterable[_builtins.float] | None = ...,
+        stall_seconds: _abc.Iterable[_builtins.float] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["disk_free_bytes", b"disk_free_bytes", "disk_used_bytes", b"disk_used_bytes", "errors", b"errors", "lag_entries", b"lag_entries", "memory_bytes", b"memory_bytes", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "reads", b"reads", "stall_seconds", b"stall_seconds", "sync_p99_seconds", b"sync_p99_seconds", "writes", b"writes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disk_free_bytes", b"disk_free_bytes", "disk_used_bytes", b"disk_used_bytes", "errors", b"errors", "lag_entries", b"lag_entries", "memory_bytes", b"memory_bytes", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "reads", b"reads", "stall_seconds", b"stall_seconds", "sync_p99_seconds", b"sync_p99_seconds", "writes", b"writes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MetricSeries = MetricSeries
+Global___MetricSeries: _TypeAlias = MetricSeries  # noqa: Y015
 
-@typing.final
-class InspectNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class InspectNodeRequest(_message.Message):
     """Identifies a node to inspect."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id. Empty for the responding node."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___InspectNodeRequest = InspectNodeRequest
+Global___InspectNodeRequest: _TypeAlias = InspectNodeRequest  # noqa: Y015
 
-@typing.final
-class InspectNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class InspectNodeResponse(_message.Message):
     """The status and current metrics of a node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    STATUS_FIELD_NUMBER: builtins.int
-    FIGURES_FIELD_NUMBER: builtins.int
-    OPERATIONS_FIELD_NUMBER: builtins.int
-    PROCESS_MEMORY_BYTES_FIELD_NUMBER: builtins.int
-    process_memory_bytes: builtins.float
+    STATUS_FIELD_NUMBER: _builtins.int
+    FIGURES_FIELD_NUMBER: _builtins.int
+    OPERATIONS_FIELD_NUMBER: _builtins.int
+    PROCESS_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    process_memory_bytes: _builtins.float
     """The resident memory of the process, in bytes. Absent if the platform does not report it."""
-    @property
-    def status(self) -> global___StatusResponse:
+    @_builtins.property
+    def status(self) -> Global___StatusResponse:
         """What Status returns on that node."""
 
-    @property
-    def figures(self) -> global___NodeFigures:
+    @_builtins.property
+    def figures(self) -> Global___NodeFigures:
         """What Observe returns for that node, including its disk size and free space."""
 
-    @property
-    def operations(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OperationMetrics]:
+    @_builtins.property
+    def operations(self) -> _containers.RepeatedCompositeFieldContainer[Global___OperationMetrics]:
         """The operations that the node has served since it started, ordered by name. Watch, Poll, Stats
         and GetRing are omitted.
         """
@@ -531,604 +591,706 @@ class InspectNodeResponse(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        status: global___StatusResponse | None = ...,
-        figures: global___NodeFigures | None = ...,
-        operations: collections.abc.Iterable[global___OperationMetrics] | None = ...,
-        process_memory_bytes: builtins.float | None = ...,
+        status: Global___StatusResponse | None = ...,
+        figures: Global___NodeFigures | None = ...,
+        operations: _abc.Iterable[Global___OperationMetrics] | None = ...,
+        process_memory_bytes: _builtins.float | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_process_memory_bytes", b"_process_memory_bytes", "figures", b"figures", "process_memory_bytes", b"process_memory_bytes", "status", b"status"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_process_memory_bytes", b"_process_memory_bytes", "figures", b"figures", "operations", b"operations", "process_memory_bytes", b"process_memory_bytes", "status", b"status"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_process_memory_bytes", b"_process_memory_bytes"]) -> typing.Literal["process_memory_bytes"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_process_memory_bytes", b"_process_memory_bytes", "figures", b"figures", "process_memory_bytes", b"process_memory_bytes", "status", b"status"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_process_memory_bytes", b"_process_memory_bytes", "figures", b"figures", "operations", b"operations", "process_memory_bytes", b"process_memory_bytes", "status", b"status"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__process_memory_bytes: _TypeAlias = _typing.Literal["process_memory_bytes"]  # noqa: Y015
+    _WhichOneofArgType__process_memory_bytes: _TypeAlias = _typing.Literal["_process_memory_bytes", b"_process_memory_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__process_memory_bytes) -> _WhichOneofReturnType__process_memory_bytes | None: ...
 
-global___InspectNodeResponse = InspectNodeResponse
+Global___InspectNodeResponse: _TypeAlias = InspectNodeResponse  # noqa: Y015
 
-@typing.final
-class OperationMetrics(google.protobuf.message.Message):
+@_typing.final
+class OperationMetrics(_message.Message):
     """The metrics of one operation on one node. Rates and latencies cover the last 10 seconds."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OP_FIELD_NUMBER: builtins.int
-    CALLS_FIELD_NUMBER: builtins.int
-    ERRORS_FIELD_NUMBER: builtins.int
-    P50_SECONDS_FIELD_NUMBER: builtins.int
-    P99_SECONDS_FIELD_NUMBER: builtins.int
-    TOTAL_FIELD_NUMBER: builtins.int
-    op: builtins.str
+    OP_FIELD_NUMBER: _builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    ERRORS_FIELD_NUMBER: _builtins.int
+    P50_SECONDS_FIELD_NUMBER: _builtins.int
+    P99_SECONDS_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    op: _builtins.str
     """The operation's name as used in metrics, such as put, get or batch_put."""
-    calls: builtins.float
+    calls: _builtins.float
     """Calls per second, including failed calls."""
-    errors: builtins.float
+    errors: _builtins.float
     """Calls per second that the node failed to serve."""
-    p50_seconds: builtins.float
+    p50_seconds: _builtins.float
     """The estimated median latency, in seconds. Absent if there were no calls."""
-    p99_seconds: builtins.float
+    p99_seconds: _builtins.float
     """The estimated p99 latency, in seconds. Absent if there were no calls."""
-    total: builtins.float
+    total: _builtins.float
     """The number of calls since the node started."""
     def __init__(
         self,
         *,
-        op: builtins.str = ...,
-        calls: builtins.float = ...,
-        errors: builtins.float = ...,
-        p50_seconds: builtins.float | None = ...,
-        p99_seconds: builtins.float | None = ...,
-        total: builtins.float = ...,
+        op: _builtins.str = ...,
+        calls: _builtins.float = ...,
+        errors: _builtins.float = ...,
+        p50_seconds: _builtins.float | None = ...,
+        p99_seconds: _builtins.float | None = ...,
+        total: _builtins.float = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_p50_seconds", b"_p50_seconds", "_p99_seconds", b"_p99_seconds", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_p50_seconds", b"_p50_seconds", "_p99_seconds", b"_p99_seconds", "calls", b"calls", "errors", b"errors", "op", b"op", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "total", b"total"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_p50_seconds", b"_p50_seconds"]) -> typing.Literal["p50_seconds"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_p99_seconds", b"_p99_seconds"]) -> typing.Literal["p99_seconds"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_p50_seconds", b"_p50_seconds", "_p99_seconds", b"_p99_seconds", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_p50_seconds", b"_p50_seconds", "_p99_seconds", b"_p99_seconds", "calls", b"calls", "errors", b"errors", "op", b"op", "p50_seconds", b"p50_seconds", "p99_seconds", b"p99_seconds", "total", b"total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__p50_seconds: _TypeAlias = _typing.Literal["p50_seconds"]  # noqa: Y015
+    _WhichOneofArgType__p50_seconds: _TypeAlias = _typing.Literal["_p50_seconds", b"_p50_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__p99_seconds: _TypeAlias = _typing.Literal["p99_seconds"]  # noqa: Y015
+    _WhichOneofArgType__p99_seconds: _TypeAlias = _typing.Literal["_p99_seconds", b"_p99_seconds"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__p50_seconds) -> _WhichOneofReturnType__p50_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__p99_seconds) -> _WhichOneofReturnType__p99_seconds | None: ...
 
-global___OperationMetrics = OperationMetrics
+Global___OperationMetrics: _TypeAlias = OperationMetrics  # noqa: Y015
 
-@typing.final
-class GetNodeConfigRequest(google.protobuf.message.Message):
+@_typing.final
+class GetNodeConfigRequest(_message.Message):
     """Identifies the node whose configuration to return."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id. Empty for the responding node."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetNodeConfigRequest = GetNodeConfigRequest
+Global___GetNodeConfigRequest: _TypeAlias = GetNodeConfigRequest  # noqa: Y015
 
-@typing.final
-class GetNodeConfigResponse(google.protobuf.message.Message):
+@_typing.final
+class GetNodeConfigResponse(_message.Message):
     """The effective configuration of a node. Secrets are masked."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VALUES_FIELD_NUMBER: builtins.int
-    @property
-    def values(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ConfigValue]:
+    VALUES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def values(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConfigValue]:
         """The values, ordered by key."""
 
     def __init__(
         self,
         *,
-        values: collections.abc.Iterable[global___ConfigValue] | None = ...,
+        values: _abc.Iterable[Global___ConfigValue] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["values", b"values"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetNodeConfigResponse = GetNodeConfigResponse
+Global___GetNodeConfigResponse: _TypeAlias = GetNodeConfigResponse  # noqa: Y015
 
-@typing.final
-class ListClusterSlowRequest(google.protobuf.message.Message):
+@_typing.final
+class ListClusterSlowRequest(_message.Message):
     """Selects the nodes whose slow calls to list."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The id of the only node to include. Empty for all nodes."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node", b"node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListClusterSlowRequest = ListClusterSlowRequest
+Global___ListClusterSlowRequest: _TypeAlias = ListClusterSlowRequest  # noqa: Y015
 
-@typing.final
-class ListClusterSlowResponse(google.protobuf.message.Message):
+@_typing.final
+class ListClusterSlowResponse(_message.Message):
     """The slowest calls of the last hour, by node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODES_FIELD_NUMBER: builtins.int
-    SILENT_FIELD_NUMBER: builtins.int
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ListSlowResponse]:
+    NODES_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ListSlowResponse]:
         """The nodes that responded, ordered by id. Together they list at most the 1,024 slowest calls."""
 
-    @property
-    def silent(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SilentNode]:
+    @_builtins.property
+    def silent(self) -> _containers.RepeatedCompositeFieldContainer[Global___SilentNode]:
         """The nodes whose calls are missing, ordered by id."""
 
     def __init__(
         self,
         *,
-        nodes: collections.abc.Iterable[global___ListSlowResponse] | None = ...,
-        silent: collections.abc.Iterable[global___SilentNode] | None = ...,
+        nodes: _abc.Iterable[Global___ListSlowResponse] | None = ...,
+        silent: _abc.Iterable[Global___SilentNode] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["nodes", b"nodes", "silent", b"silent"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes", "silent", b"silent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListClusterSlowResponse = ListClusterSlowResponse
+Global___ListClusterSlowResponse: _TypeAlias = ListClusterSlowResponse  # noqa: Y015
 
-@typing.final
-class ListNodesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListNodesRequest(_message.Message):
     """Requests the list of nodes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListNodesRequest = ListNodesRequest
+Global___ListNodesRequest: _TypeAlias = ListNodesRequest  # noqa: Y015
 
-@typing.final
-class ListNodesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListNodesResponse(_message.Message):
     """The nodes of the cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODES_FIELD_NUMBER: builtins.int
-    EPOCH_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    epoch: builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
     """The placement epoch, which increases with every placement change."""
-    version: builtins.int
+    version: _builtins.int
     """The cluster version, which all nodes support. 0 until every initial member has reported its
     version.
     """
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Node]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]:
         """The nodes, ordered by id."""
 
     def __init__(
         self,
         *,
-        nodes: collections.abc.Iterable[global___Node] | None = ...,
-        epoch: builtins.int = ...,
-        version: builtins.int = ...,
+        nodes: _abc.Iterable[Global___Node] | None = ...,
+        epoch: _builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "nodes", b"nodes", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "nodes", b"nodes", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListNodesResponse = ListNodesResponse
+Global___ListNodesResponse: _TypeAlias = ListNodesResponse  # noqa: Y015
 
-@typing.final
-class Node(google.protobuf.message.Message):
+@_typing.final
+class Node(_message.Message):
     """One node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    REPLICAS_FIELD_NUMBER: builtins.int
-    LEADERS_FIELD_NUMBER: builtins.int
-    ZONE_FIELD_NUMBER: builtins.int
-    WEIGHT_FIELD_NUMBER: builtins.int
-    MOVING_FIELD_NUMBER: builtins.int
-    META_VOTER_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    RELEASE_FIELD_NUMBER: builtins.int
-    NEWEST_VERSION_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    LEADERS_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    WEIGHT_FIELD_NUMBER: _builtins.int
+    MOVING_FIELD_NUMBER: _builtins.int
+    META_VOTER_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    NEWEST_VERSION_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    address: builtins.str
+    address: _builtins.str
     """The node's advertised gRPC address, as host:port."""
-    state: builtins.str
+    state: _builtins.str
     """One of: up; draining (its replicas are moving away, and it remains a member); leaving (its
     replicas are moving away before it is removed); down (currently unreachable); lost (down for so
     long that its replicas are being rebuilt on other nodes).
     """
-    replicas: builtins.int
+    replicas: _builtins.int
     """The number of replicas on the node."""
-    leaders: builtins.int
+    leaders: _builtins.int
     """The number of shards that the node leads."""
-    zone: builtins.str
+    zone: _builtins.str
     """The node's failure domain, such as a rack, room or data center. If empty, the node is its own
     failure domain.
     """
-    weight: builtins.int
+    weight: _builtins.int
     """The node's share of replicas, relative to other nodes. Defaults to 100."""
-    moving: builtins.int
+    moving: _builtins.int
     """The number of replicas that still have to move to or from the node."""
-    meta_voter: builtins.bool
+    meta_voter: _builtins.bool
     """Whether the node is a voter in the meta group, the Raft group that stores cluster membership
     and placement.
     """
-    detail: builtins.str
+    detail: _builtins.str
     """Human-readable details about the state. May be empty."""
-    release: builtins.str
+    release: _builtins.str
     """The release that the node runs. Empty if the node has not reported it."""
-    newest_version: builtins.int
+    newest_version: _builtins.int
     """The newest cluster version that the node supports."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        address: builtins.str = ...,
-        state: builtins.str = ...,
-        replicas: builtins.int = ...,
-        leaders: builtins.int = ...,
-        zone: builtins.str = ...,
-        weight: builtins.int = ...,
-        moving: builtins.int = ...,
-        meta_voter: builtins.bool = ...,
-        detail: builtins.str = ...,
-        release: builtins.str = ...,
-        newest_version: builtins.int = ...,
+        id: _builtins.str = ...,
+        address: _builtins.str = ...,
+        state: _builtins.str = ...,
+        replicas: _builtins.int = ...,
+        leaders: _builtins.int = ...,
+        zone: _builtins.str = ...,
+        weight: _builtins.int = ...,
+        moving: _builtins.int = ...,
+        meta_voter: _builtins.bool = ...,
+        detail: _builtins.str = ...,
+        release: _builtins.str = ...,
+        newest_version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "detail", b"detail", "id", b"id", "leaders", b"leaders", "meta_voter", b"meta_voter", "moving", b"moving", "newest_version", b"newest_version", "release", b"release", "replicas", b"replicas", "state", b"state", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "detail", b"detail", "id", b"id", "leaders", b"leaders", "meta_voter", b"meta_voter", "moving", b"moving", "newest_version", b"newest_version", "release", b"release", "replicas", b"replicas", "state", b"state", "weight", b"weight", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Node = Node
+Global___Node: _TypeAlias = Node  # noqa: Y015
 
-@typing.final
-class AddNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class AddNodeRequest(_message.Message):
     """Identifies a node to add."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    ADDRESS_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The new node's id: 1 to 64 characters of A-Z a-z 0-9 . _ -"""
-    address: builtins.str
+    address: _builtins.str
     """The node's gRPC address, as host:port."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        address: builtins.str = ...,
+        id: _builtins.str = ...,
+        address: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddNodeRequest = AddNodeRequest
+Global___AddNodeRequest: _TypeAlias = AddNodeRequest  # noqa: Y015
 
-@typing.final
-class AddNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class AddNodeResponse(_message.Message):
     """The node has been registered."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    START_COMMAND_FIELD_NUMBER: builtins.int
-    start_command: builtins.str
+    START_COMMAND_FIELD_NUMBER: _builtins.int
+    start_command: _builtins.str
     """The command that starts the new node. Empty if the node is already a member."""
     def __init__(
         self,
         *,
-        start_command: builtins.str = ...,
+        start_command: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["start_command", b"start_command"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["start_command", b"start_command"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddNodeResponse = AddNodeResponse
+Global___AddNodeResponse: _TypeAlias = AddNodeResponse  # noqa: Y015
 
-@typing.final
-class RemoveNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class RemoveNodeRequest(_message.Message):
     """Identifies a node to remove."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    FORCE_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    force: builtins.bool
+    force: _builtins.bool
     """Remove the node even if it is permanently down and its replicas cannot be moved first. Other
     nodes rebuild the replicas. Data that existed only on this node is lost.
     """
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        force: builtins.bool = ...,
+        id: _builtins.str = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["force", b"force", "id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RemoveNodeRequest = RemoveNodeRequest
+Global___RemoveNodeRequest: _TypeAlias = RemoveNodeRequest  # noqa: Y015
 
-@typing.final
-class RemoveNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class RemoveNodeResponse(_message.Message):
     """The node is being removed."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RemoveNodeResponse = RemoveNodeResponse
+Global___RemoveNodeResponse: _TypeAlias = RemoveNodeResponse  # noqa: Y015
 
-@typing.final
-class DrainNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class DrainNodeRequest(_message.Message):
     """Identifies a node to drain."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DrainNodeRequest = DrainNodeRequest
+Global___DrainNodeRequest: _TypeAlias = DrainNodeRequest  # noqa: Y015
 
-@typing.final
-class DrainNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class DrainNodeResponse(_message.Message):
     """The node is being drained."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DrainNodeResponse = DrainNodeResponse
+Global___DrainNodeResponse: _TypeAlias = DrainNodeResponse  # noqa: Y015
 
-@typing.final
-class ReplaceNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class ReplaceNodeRequest(_message.Message):
     """Identifies a node and its replacement."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    BY_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The id of the node to remove."""
-    by: builtins.str
+    by: _builtins.str
     """The id of the replacement node, which must already have been added."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        by: builtins.str = ...,
+        id: _builtins.str = ...,
+        by: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["by", b"by", "id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReplaceNodeRequest = ReplaceNodeRequest
+Global___ReplaceNodeRequest: _TypeAlias = ReplaceNodeRequest  # noqa: Y015
 
-@typing.final
-class ReplaceNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class ReplaceNodeResponse(_message.Message):
     """The node is being replaced."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReplaceNodeResponse = ReplaceNodeResponse
+Global___ReplaceNodeResponse: _TypeAlias = ReplaceNodeResponse  # noqa: Y015
 
-@typing.final
-class RenewNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class RenewNodeRequest(_message.Message):
     """Identifies a node that lost its data directory."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewNodeRequest = RenewNodeRequest
+Global___RenewNodeRequest: _TypeAlias = RenewNodeRequest  # noqa: Y015
 
-@typing.final
-class RenewNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class RenewNodeResponse(_message.Message):
     """The node may now rejoin with an empty data directory."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RenewNodeResponse = RenewNodeResponse
+Global___RenewNodeResponse: _TypeAlias = RenewNodeResponse  # noqa: Y015
 
-@typing.final
-class GetClusterSettingsRequest(google.protobuf.message.Message):
+@_typing.final
+class GetClusterSettingsRequest(_message.Message):
     """Requests the cluster-wide settings."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetClusterSettingsRequest = GetClusterSettingsRequest
+Global___GetClusterSettingsRequest: _TypeAlias = GetClusterSettingsRequest  # noqa: Y015
 
-@typing.final
-class GetClusterSettingsResponse(google.protobuf.message.Message):
+@_typing.final
+class GetClusterSettingsResponse(_message.Message):
     """The cluster's settings."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    CONTINUOUS_BACKUP_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    CONTINUOUS_BACKUP_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """Identifies both fields. With this value in the header `If-Match`, UpdateClusterSettings and
     SetContinuousBackup fail with VERSION_MISMATCH if a setting has changed.
     """
-    @property
-    def settings(self) -> global___ClusterSettings:
+    @_builtins.property
+    def settings(self) -> Global___ClusterSettings:
         """The current settings."""
 
-    @property
-    def continuous_backup(self) -> global___ContinuousBackup:
+    @_builtins.property
+    def continuous_backup(self) -> Global___ContinuousBackup:
         """The settings of continuous backup. Absent if it is disabled."""
 
     def __init__(
         self,
         *,
-        settings: global___ClusterSettings | None = ...,
-        continuous_backup: global___ContinuousBackup | None = ...,
-        revision: builtins.int = ...,
+        settings: Global___ClusterSettings | None = ...,
+        continuous_backup: Global___ContinuousBackup | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["continuous_backup", b"continuous_backup", "settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["continuous_backup", b"continuous_backup", "revision", b"revision", "settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["continuous_backup", b"continuous_backup", "settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["continuous_backup", b"continuous_backup", "revision", b"revision", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetClusterSettingsResponse = GetClusterSettingsResponse
+Global___GetClusterSettingsResponse: _TypeAlias = GetClusterSettingsResponse  # noqa: Y015
 
-@typing.final
-class ClusterSettings(google.protobuf.message.Message):
+@_typing.final
+class ClusterSettings(_message.Message):
     """Settings shared by all nodes of a cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REPLICATION_FACTOR_FIELD_NUMBER: builtins.int
-    REPLACE_AFTER_SECONDS_FIELD_NUMBER: builtins.int
-    MOVES_MAX_FIELD_NUMBER: builtins.int
-    UPGRADE_BY_HAND_FIELD_NUMBER: builtins.int
-    BACKUPS_FIELD_NUMBER: builtins.int
-    LEADER_ZONES_FIELD_NUMBER: builtins.int
-    replication_factor: builtins.int
+    REPLICATION_FACTOR_FIELD_NUMBER: _builtins.int
+    REPLACE_AFTER_SECONDS_FIELD_NUMBER: _builtins.int
+    MOVES_MAX_FIELD_NUMBER: _builtins.int
+    UPGRADE_BY_HAND_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    LEADER_ZONES_FIELD_NUMBER: _builtins.int
+    replication_factor: _builtins.int
     """The number of replicas of each shard, from 1 to 9."""
-    replace_after_seconds: builtins.int
+    replace_after_seconds: _builtins.int
     """Seconds that a node may be down before its replicas are rebuilt on other nodes. 0 disables
     automatic replacement.
     """
-    moves_max: builtins.int
+    moves_max: _builtins.int
     """The maximum number of concurrent replica moves in the cluster, from 1 to 1,000."""
-    upgrade_by_hand: builtins.bool
+    upgrade_by_hand: _builtins.bool
     """If true, only FinishUpgrade raises the cluster version. If false, the version also rises
     automatically once all nodes support a newer version and have been up for an hour.
     """
-    @property
-    def backups(self) -> global___BackupSchedule:
+    @_builtins.property
+    def backups(self) -> Global___BackupSchedule:
         """The backup schedule. Absent if scheduled backups are disabled."""
 
-    @property
-    def leader_zones(self) -> global___LeaderZones:
+    @_builtins.property
+    def leader_zones(self) -> Global___LeaderZones:
         """The zones in which groups have their leaders. Absent if leaders are spread over all zones."""
 
     def __init__(
         self,
         *,
-        replication_factor: builtins.int = ...,
-        replace_after_seconds: builtins.int = ...,
-        moves_max: builtins.int = ...,
-        upgrade_by_hand: builtins.bool = ...,
-        backups: global___BackupSchedule | None = ...,
-        leader_zones: global___LeaderZones | None = ...,
+        replication_factor: _builtins.int = ...,
+        replace_after_seconds: _builtins.int = ...,
+        moves_max: _builtins.int = ...,
+        upgrade_by_hand: _builtins.bool = ...,
+        backups: Global___BackupSchedule | None = ...,
+        leader_zones: Global___LeaderZones | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["backups", b"backups", "leader_zones", b"leader_zones"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "leader_zones", b"leader_zones"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClusterSettings = ClusterSettings
+Global___ClusterSettings: _TypeAlias = ClusterSettings  # noqa: Y015
 
-@typing.final
-class LeaderZones(google.protobuf.message.Message):
+@_typing.final
+class LeaderZones(_message.Message):
     """An order of zones. Each group's leader is a healthy voter in the first zone that has one, and
     unlisted zones come last. Needs cluster version 7.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ZONES_FIELD_NUMBER: builtins.int
-    @property
-    def zones(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    ZONES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Values of `kvstore.node.zone`, best first."""
 
     def __init__(
         self,
         *,
-        zones: collections.abc.Iterable[builtins.str] | None = ...,
+        zones: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["zones", b"zones"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["zones", b"zones"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LeaderZones = LeaderZones
+Global___LeaderZones: _TypeAlias = LeaderZones  # noqa: Y015
 
-@typing.final
-class BackupSchedule(google.protobuf.message.Message):
+@_typing.final
+class BackupSchedule(_message.Message):
     """The schedule and retention rules for automatic backups, which are written to the nodes'
     `kvstore.backup.url`. A backup is kept if any rule keeps it. If no rule is set, all backups are
     kept.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVERY_SECONDS_FIELD_NUMBER: builtins.int
-    KEEP_LAST_FIELD_NUMBER: builtins.int
-    KEEP_HOURLY_FIELD_NUMBER: builtins.int
-    KEEP_DAILY_FIELD_NUMBER: builtins.int
-    KEEP_WEEKLY_FIELD_NUMBER: builtins.int
-    every_seconds: builtins.int
+    EVERY_SECONDS_FIELD_NUMBER: _builtins.int
+    KEEP_LAST_FIELD_NUMBER: _builtins.int
+    KEEP_HOURLY_FIELD_NUMBER: _builtins.int
+    KEEP_DAILY_FIELD_NUMBER: _builtins.int
+    KEEP_WEEKLY_FIELD_NUMBER: _builtins.int
+    every_seconds: _builtins.int
     """The interval between backups in seconds, aligned to the Unix epoch: 60 to 2,678,400. 0 disables
     scheduled backups.
     """
-    keep_last: builtins.int
+    keep_last: _builtins.int
     """Keep this many of the most recent backups."""
-    keep_hourly: builtins.int
+    keep_hourly: _builtins.int
     """Keep the latest backup of each hour, for this many hours that have backups."""
-    keep_daily: builtins.int
+    keep_daily: _builtins.int
     """Keep the latest backup of each day, for this many days that have backups."""
-    keep_weekly: builtins.int
+    keep_weekly: _builtins.int
     """Keep the latest backup of each week, for this many weeks that have backups."""
     def __init__(
         self,
         *,
-        every_seconds: builtins.int = ...,
-        keep_last: builtins.int = ...,
-        keep_hourly: builtins.int = ...,
-        keep_daily: builtins.int = ...,
-        keep_weekly: builtins.int = ...,
+        every_seconds: _builtins.int = ...,
+        keep_last: _builtins.int = ...,
+        keep_hourly: _builtins.int = ...,
+        keep_daily: _builtins.int = ...,
+        keep_weekly: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["every_seconds", b"every_seconds", "keep_daily", b"keep_daily", "keep_hourly", b"keep_hourly", "keep_last", b"keep_last", "keep_weekly", b"keep_weekly"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["every_seconds", b"every_seconds", "keep_daily", b"keep_daily", "keep_hourly", b"keep_hourly", "keep_last", b"keep_last", "keep_weekly", b"keep_weekly"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BackupSchedule = BackupSchedule
+Global___BackupSchedule: _TypeAlias = BackupSchedule  # noqa: Y015
 
-@typing.final
-class UpdateClusterSettingsRequest(google.protobuf.message.Message):
+@_typing.final
+class UpdateClusterSettingsRequest(_message.Message):
     """Changes cluster-wide settings. Absent fields are left unchanged."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REPLICATION_FACTOR_FIELD_NUMBER: builtins.int
-    REPLACE_AFTER_SECONDS_FIELD_NUMBER: builtins.int
-    MOVES_MAX_FIELD_NUMBER: builtins.int
-    UPGRADE_BY_HAND_FIELD_NUMBER: builtins.int
-    BACKUPS_FIELD_NUMBER: builtins.int
-    LEADER_ZONES_FIELD_NUMBER: builtins.int
-    replication_factor: builtins.int
+    REPLICATION_FACTOR_FIELD_NUMBER: _builtins.int
+    REPLACE_AFTER_SECONDS_FIELD_NUMBER: _builtins.int
+    MOVES_MAX_FIELD_NUMBER: _builtins.int
+    UPGRADE_BY_HAND_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    LEADER_ZONES_FIELD_NUMBER: _builtins.int
+    replication_factor: _builtins.int
     """See ClusterSettings."""
-    replace_after_seconds: builtins.int
+    replace_after_seconds: _builtins.int
     """See ClusterSettings."""
-    moves_max: builtins.int
+    moves_max: _builtins.int
     """See ClusterSettings."""
-    upgrade_by_hand: builtins.bool
+    upgrade_by_hand: _builtins.bool
     """See ClusterSettings."""
-    @property
-    def backups(self) -> global___BackupSchedule:
+    @_builtins.property
+    def backups(self) -> Global___BackupSchedule:
         """See ClusterSettings. Set `every_seconds` to 0 to disable scheduled backups. Any other schedule
         fails with FAILED_PRECONDITION unless all running nodes can use the same `kvstore.backup.url`.
         """
 
-    @property
-    def leader_zones(self) -> global___LeaderZones:
+    @_builtins.property
+    def leader_zones(self) -> Global___LeaderZones:
         """See ClusterSettings. An empty list spreads the leaders again. Fails with FAILED_PRECONDITION if
         a zone is repeated or has no node.
         """
@@ -1136,99 +1298,126 @@ class UpdateClusterSettingsRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        replication_factor: builtins.int | None = ...,
-        replace_after_seconds: builtins.int | None = ...,
-        moves_max: builtins.int | None = ...,
-        upgrade_by_hand: builtins.bool | None = ...,
-        backups: global___BackupSchedule | None = ...,
-        leader_zones: global___LeaderZones | None = ...,
+        replication_factor: _builtins.int | None = ...,
+        replace_after_seconds: _builtins.int | None = ...,
+        moves_max: _builtins.int | None = ...,
+        upgrade_by_hand: _builtins.bool | None = ...,
+        backups: Global___BackupSchedule | None = ...,
+        leader_zones: Global___LeaderZones | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_backups", b"_backups", "_leader_zones", b"_leader_zones", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_backups", b"_backups", "_leader_zones", b"_leader_zones", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_backups", b"_backups"]) -> typing.Literal["backups"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_leader_zones", b"_leader_zones"]) -> typing.Literal["leader_zones"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_moves_max", b"_moves_max"]) -> typing.Literal["moves_max"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_replace_after_seconds", b"_replace_after_seconds"]) -> typing.Literal["replace_after_seconds"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_replication_factor", b"_replication_factor"]) -> typing.Literal["replication_factor"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_upgrade_by_hand", b"_upgrade_by_hand"]) -> typing.Literal["upgrade_by_hand"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backups", b"_backups", "_leader_zones", b"_leader_zones", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backups", b"_backups", "_leader_zones", b"_leader_zones", "_moves_max", b"_moves_max", "_replace_after_seconds", b"_replace_after_seconds", "_replication_factor", b"_replication_factor", "_upgrade_by_hand", b"_upgrade_by_hand", "backups", b"backups", "leader_zones", b"leader_zones", "moves_max", b"moves_max", "replace_after_seconds", b"replace_after_seconds", "replication_factor", b"replication_factor", "upgrade_by_hand", b"upgrade_by_hand"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__backups: _TypeAlias = _typing.Literal["backups"]  # noqa: Y015
+    _WhichOneofArgType__backups: _TypeAlias = _typing.Literal["_backups", b"_backups"]  # noqa: Y015
+    _WhichOneofReturnType__leader_zones: _TypeAlias = _typing.Literal["leader_zones"]  # noqa: Y015
+    _WhichOneofArgType__leader_zones: _TypeAlias = _typing.Literal["_leader_zones", b"_leader_zones"]  # noqa: Y015
+    _WhichOneofReturnType__moves_max: _TypeAlias = _typing.Literal["moves_max"]  # noqa: Y015
+    _WhichOneofArgType__moves_max: _TypeAlias = _typing.Literal["_moves_max", b"_moves_max"]  # noqa: Y015
+    _WhichOneofReturnType__replace_after_seconds: _TypeAlias = _typing.Literal["replace_after_seconds"]  # noqa: Y015
+    _WhichOneofArgType__replace_after_seconds: _TypeAlias = _typing.Literal["_replace_after_seconds", b"_replace_after_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__replication_factor: _TypeAlias = _typing.Literal["replication_factor"]  # noqa: Y015
+    _WhichOneofArgType__replication_factor: _TypeAlias = _typing.Literal["_replication_factor", b"_replication_factor"]  # noqa: Y015
+    _WhichOneofReturnType__upgrade_by_hand: _TypeAlias = _typing.Literal["upgrade_by_hand"]  # noqa: Y015
+    _WhichOneofArgType__upgrade_by_hand: _TypeAlias = _typing.Literal["_upgrade_by_hand", b"_upgrade_by_hand"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backups) -> _WhichOneofReturnType__backups | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_zones) -> _WhichOneofReturnType__leader_zones | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__moves_max) -> _WhichOneofReturnType__moves_max | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replace_after_seconds) -> _WhichOneofReturnType__replace_after_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replication_factor) -> _WhichOneofReturnType__replication_factor | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__upgrade_by_hand) -> _WhichOneofReturnType__upgrade_by_hand | None: ...
 
-global___UpdateClusterSettingsRequest = UpdateClusterSettingsRequest
+Global___UpdateClusterSettingsRequest: _TypeAlias = UpdateClusterSettingsRequest  # noqa: Y015
 
-@typing.final
-class FinishUpgradeRequest(google.protobuf.message.Message):
+@_typing.final
+class FinishUpgradeRequest(_message.Message):
     """Finalizes a rolling upgrade."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinishUpgradeRequest = FinishUpgradeRequest
+Global___FinishUpgradeRequest: _TypeAlias = FinishUpgradeRequest  # noqa: Y015
 
-@typing.final
-class FinishUpgradeResponse(google.protobuf.message.Message):
+@_typing.final
+class FinishUpgradeResponse(_message.Message):
     """The upgrade has been finalized."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VERSION_FIELD_NUMBER: builtins.int
-    version: builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
     """The new cluster version."""
     def __init__(
         self,
         *,
-        version: builtins.int = ...,
+        version: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FinishUpgradeResponse = FinishUpgradeResponse
+Global___FinishUpgradeResponse: _TypeAlias = FinishUpgradeResponse  # noqa: Y015
 
-@typing.final
-class KeyGroupRule(google.protobuf.message.Message):
+@_typing.final
+class KeyGroupRule(_message.Message):
     """A key group rule: only the part of a key before its `segments`-th delimiter is hashed."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELIMITER_FIELD_NUMBER: builtins.int
-    SEGMENTS_FIELD_NUMBER: builtins.int
-    delimiter: builtins.str
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    delimiter: _builtins.str
     """One ASCII punctuation character."""
-    segments: builtins.int
+    segments: _builtins.int
     """The number of leading segments, from 1 to 16."""
     def __init__(
         self,
         *,
-        delimiter: builtins.str = ...,
-        segments: builtins.int = ...,
+        delimiter: _builtins.str = ...,
+        segments: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "segments", b"segments"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delimiter", b"delimiter", "segments", b"segments"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeyGroupRule = KeyGroupRule
+Global___KeyGroupRule: _TypeAlias = KeyGroupRule  # noqa: Y015
 
-@typing.final
-class SplitClusterRequest(google.protobuf.message.Message):
+@_typing.final
+class SplitClusterRequest(_message.Message):
     """The request of SplitCluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    DRY_RUN_FIELD_NUMBER: builtins.int
-    shards: builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    shards: _builtins.int
     """The number of shards, from 1 to 4,096. If absent, a cluster that was never split uses the count
     of an automatic split, and any other cluster keeps its count.
     """
-    dry_run: builtins.bool
+    dry_run: _builtins.bool
     """If true, the request is only validated."""
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """The key group rule. The default is the rule in the nodes' settings, if there is one. A cluster
         with several shards keeps its rule.
         """
@@ -1236,1230 +1425,1406 @@ class SplitClusterRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        shards: builtins.int | None = ...,
-        key_groups: global___KeyGroupRule | None = ...,
-        dry_run: builtins.bool = ...,
+        shards: _builtins.int | None = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
+        dry_run: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_shards", b"_shards", "dry_run", b"dry_run", "key_groups", b"key_groups", "shards", b"shards"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_shards", b"_shards"]) -> typing.Literal["shards"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_shards", b"_shards", "dry_run", b"dry_run", "key_groups", b"key_groups", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__shards: _TypeAlias = _typing.Literal["shards"]  # noqa: Y015
+    _WhichOneofArgType__shards: _TypeAlias = _typing.Literal["_shards", b"_shards"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__shards) -> _WhichOneofReturnType__shards | None: ...
 
-global___SplitClusterRequest = SplitClusterRequest
+Global___SplitClusterRequest: _TypeAlias = SplitClusterRequest  # noqa: Y015
 
-@typing.final
-class SplitClusterResponse(google.protobuf.message.Message):
+@_typing.final
+class SplitClusterResponse(_message.Message):
     """The response of SplitCluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    STARTED_FIELD_NUMBER: builtins.int
-    DONE_FIELD_NUMBER: builtins.int
-    shards: builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    STARTED_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    shards: _builtins.int
     """The number of shards after the split."""
-    started: builtins.bool
+    started: _builtins.bool
     """True if the cluster has this layout or is changing to it, through this request or earlier."""
-    done: builtins.bool
+    done: _builtins.bool
     """True if the cluster has this layout, and no resharding is running."""
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """The key group rule after the split. Absent if whole keys are hashed."""
 
     def __init__(
         self,
         *,
-        shards: builtins.int = ...,
-        key_groups: global___KeyGroupRule | None = ...,
-        started: builtins.bool = ...,
-        done: builtins.bool = ...,
+        shards: _builtins.int = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
+        started: _builtins.bool = ...,
+        done: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["done", b"done", "key_groups", b"key_groups", "shards", b"shards", "started", b"started"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key_groups", b"key_groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "key_groups", b"key_groups", "shards", b"shards", "started", b"started"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SplitClusterResponse = SplitClusterResponse
+Global___SplitClusterResponse: _TypeAlias = SplitClusterResponse  # noqa: Y015
 
-@typing.final
-class StartCheckRequest(google.protobuf.message.Message):
+@_typing.final
+class StartCheckRequest(_message.Message):
     """Starts a consistency check."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """Check only this shard. Absent: the meta group and all shards."""
     def __init__(
         self,
         *,
-        shard: builtins.int | None = ...,
+        shard: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_shard", b"_shard"]) -> typing.Literal["shard"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "shard", b"shard"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__shard: _TypeAlias = _typing.Literal["shard"]  # noqa: Y015
+    _WhichOneofArgType__shard: _TypeAlias = _typing.Literal["_shard", b"_shard"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__shard) -> _WhichOneofReturnType__shard | None: ...
 
-global___StartCheckRequest = StartCheckRequest
+Global___StartCheckRequest: _TypeAlias = StartCheckRequest  # noqa: Y015
 
-@typing.final
-class StartCheckResponse(google.protobuf.message.Message):
+@_typing.final
+class StartCheckResponse(_message.Message):
     """Identifies a consistency check that has started."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The node that coordinates the check."""
-    id: builtins.int
+    id: _builtins.int
     """The check's id on that node."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        id: builtins.int = ...,
+        node: _builtins.str = ...,
+        id: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "node", b"node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StartCheckResponse = StartCheckResponse
+Global___StartCheckResponse: _TypeAlias = StartCheckResponse  # noqa: Y015
 
-@typing.final
-class GetCheckRequest(google.protobuf.message.Message):
+@_typing.final
+class GetCheckRequest(_message.Message):
     """Requests the results of a consistency check."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The node from StartCheckResponse."""
-    id: builtins.int
+    id: _builtins.int
     """The id from StartCheckResponse."""
-    offset: builtins.int
+    offset: _builtins.int
     """The number of groups that the client has already received."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        id: builtins.int = ...,
-        offset: builtins.int = ...,
+        node: _builtins.str = ...,
+        id: _builtins.int = ...,
+        offset: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "node", b"node", "offset", b"offset"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "node", b"node", "offset", b"offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetCheckRequest = GetCheckRequest
+Global___GetCheckRequest: _TypeAlias = GetCheckRequest  # noqa: Y015
 
-@typing.final
-class GetCheckResponse(google.protobuf.message.Message):
+@_typing.final
+class GetCheckResponse(_message.Message):
     """A page of the results of a consistency check."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    GROUPS_FIELD_NUMBER: builtins.int
-    DONE_FIELD_NUMBER: builtins.int
-    done: builtins.bool
+    GROUPS_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    done: _builtins.bool
     """True if the check has finished and no groups follow this page."""
-    @property
-    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupCheck]:
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupCheck]:
         """Up to 64 groups from the offset on, in the order in which they were checked."""
 
     def __init__(
         self,
         *,
-        groups: collections.abc.Iterable[global___GroupCheck] | None = ...,
-        done: builtins.bool = ...,
+        groups: _abc.Iterable[Global___GroupCheck] | None = ...,
+        done: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["done", b"done", "groups", b"groups"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "groups", b"groups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetCheckResponse = GetCheckResponse
+Global___GetCheckResponse: _TypeAlias = GetCheckResponse  # noqa: Y015
 
-@typing.final
-class GroupCheck(google.protobuf.message.Message):
+@_typing.final
+class GroupCheck(_message.Message):
     """The result of a consistency check for one shard, or for the meta group, which stores the
     cluster's state and users.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    INDEX_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    REPLICAS_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number. Absent for the meta group."""
-    result: builtins.str
+    result: _builtins.str
     """consistent: all replicas are equal and intact. diverged: a replica differs from the majority.
     no_majority: replicas differ, and no state has a majority. corrupt: a replica has corrupt
     files. index_mismatch: a secondary index does not match the documents. inconclusive: a replica
     has no result. Treat other values as failures.
     """
-    index: builtins.int
+    index: _builtins.int
     """The log index at which the replicas were compared. 0 if no replica has a hash."""
-    detail: builtins.str
+    detail: _builtins.str
     """A human-readable reason why the check of this group could not start, or the faulty indexes with
     the commands that rebuild them. Otherwise empty.
     """
-    @property
-    def replicas(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ReplicaCheck]:
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaCheck]:
         """The replicas, ordered by node."""
 
     def __init__(
         self,
         *,
-        shard: builtins.int | None = ...,
-        result: builtins.str = ...,
-        index: builtins.int = ...,
-        detail: builtins.str = ...,
-        replicas: collections.abc.Iterable[global___ReplicaCheck] | None = ...,
+        shard: _builtins.int | None = ...,
+        result: _builtins.str = ...,
+        index: _builtins.int = ...,
+        detail: _builtins.str = ...,
+        replicas: _abc.Iterable[Global___ReplicaCheck] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_shard", b"_shard", "detail", b"detail", "index", b"index", "replicas", b"replicas", "result", b"result", "shard", b"shard"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_shard", b"_shard"]) -> typing.Literal["shard"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "shard", b"shard"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "detail", b"detail", "index", b"index", "replicas", b"replicas", "result", b"result", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__shard: _TypeAlias = _typing.Literal["shard"]  # noqa: Y015
+    _WhichOneofArgType__shard: _TypeAlias = _typing.Literal["_shard", b"_shard"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__shard) -> _WhichOneofReturnType__shard | None: ...
 
-global___GroupCheck = GroupCheck
+Global___GroupCheck: _TypeAlias = GroupCheck  # noqa: Y015
 
-@typing.final
-class ReplicaCheck(google.protobuf.message.Message):
+@_typing.final
+class ReplicaCheck(_message.Message):
     """The result of a consistency check for one replica."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    HASH_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    VERIFIED_BYTES_FIELD_NUMBER: builtins.int
-    REPLACING_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    HASH_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    VERIFIED_BYTES_FIELD_NUMBER: _builtins.int
+    REPLACING_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The replica's node."""
-    result: builtins.str
+    result: _builtins.str
     """ok, diverged (differs from the majority), disputed (there is no majority), corrupt or
     unavailable.
     """
-    detail: builtins.str
+    detail: _builtins.str
     """A human-readable reason for the result. May be empty."""
-    hash: builtins.str
+    hash: _builtins.str
     """The hash of the replica's state, in hexadecimal. Empty if there is none."""
-    keys: builtins.int
+    keys: _builtins.int
     """The number of keys that were hashed."""
-    verified_bytes: builtins.int
+    verified_bytes: _builtins.int
     """The bytes whose checksums were verified on disk. Absent if the verification did not finish, or
     if the engine is sled or memory.
     """
-    replacing: builtins.bool
+    replacing: _builtins.bool
     """True if the replica's node has started to replace it."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        result: builtins.str = ...,
-        detail: builtins.str = ...,
-        hash: builtins.str = ...,
-        keys: builtins.int = ...,
-        verified_bytes: builtins.int | None = ...,
-        replacing: builtins.bool = ...,
+        node: _builtins.str = ...,
+        result: _builtins.str = ...,
+        detail: _builtins.str = ...,
+        hash: _builtins.str = ...,
+        keys: _builtins.int = ...,
+        verified_bytes: _builtins.int | None = ...,
+        replacing: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_verified_bytes", b"_verified_bytes", "verified_bytes", b"verified_bytes"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_verified_bytes", b"_verified_bytes", "detail", b"detail", "hash", b"hash", "keys", b"keys", "node", b"node", "replacing", b"replacing", "result", b"result", "verified_bytes", b"verified_bytes"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_verified_bytes", b"_verified_bytes"]) -> typing.Literal["verified_bytes"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_verified_bytes", b"_verified_bytes", "verified_bytes", b"verified_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_verified_bytes", b"_verified_bytes", "detail", b"detail", "hash", b"hash", "keys", b"keys", "node", b"node", "replacing", b"replacing", "result", b"result", "verified_bytes", b"verified_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__verified_bytes: _TypeAlias = _typing.Literal["verified_bytes"]  # noqa: Y015
+    _WhichOneofArgType__verified_bytes: _TypeAlias = _typing.Literal["_verified_bytes", b"_verified_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__verified_bytes) -> _WhichOneofReturnType__verified_bytes | None: ...
 
-global___ReplicaCheck = ReplicaCheck
+Global___ReplicaCheck: _TypeAlias = ReplicaCheck  # noqa: Y015
 
-@typing.final
-class UpdateClusterSettingsResponse(google.protobuf.message.Message):
+@_typing.final
+class UpdateClusterSettingsResponse(_message.Message):
     """The settings were changed."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision after the change; see GetClusterSettingsResponse."""
-    @property
-    def settings(self) -> global___ClusterSettings:
+    @_builtins.property
+    def settings(self) -> Global___ClusterSettings:
         """The settings after the change."""
 
     def __init__(
         self,
         *,
-        settings: global___ClusterSettings | None = ...,
-        revision: builtins.int = ...,
+        settings: Global___ClusterSettings | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["revision", b"revision", "settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UpdateClusterSettingsResponse = UpdateClusterSettingsResponse
+Global___UpdateClusterSettingsResponse: _TypeAlias = UpdateClusterSettingsResponse  # noqa: Y015
 
-@typing.final
-class ListShardsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListShardsRequest(_message.Message):
     """Requests the list of shards."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListShardsRequest = ListShardsRequest
+Global___ListShardsRequest: _TypeAlias = ListShardsRequest  # noqa: Y015
 
-@typing.final
-class ListShardsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListShardsResponse(_message.Message):
     """The shards."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Shard]:
+    SHARDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___Shard]:
         """The shards, ordered by number."""
 
     def __init__(
         self,
         *,
-        shards: collections.abc.Iterable[global___Shard] | None = ...,
+        shards: _abc.Iterable[Global___Shard] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListShardsResponse = ListShardsResponse
+Global___ListShardsResponse: _TypeAlias = ListShardsResponse  # noqa: Y015
 
-@typing.final
-class Shard(google.protobuf.message.Message):
+@_typing.final
+class Shard(_message.Message):
     """One shard."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    LEADER_FIELD_NUMBER: builtins.int
-    REPLICAS_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    VOTERS_FIELD_NUMBER: builtins.int
-    LEARNERS_FIELD_NUMBER: builtins.int
-    TARGET_FIELD_NUMBER: builtins.int
-    CHANGE_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    VOTERS_FIELD_NUMBER: _builtins.int
+    LEARNERS_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    CHANGE_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The shard's number, from 0."""
-    leader: builtins.str
+    leader: _builtins.str
     """The id of the shard's leader. Empty if no leader is known."""
-    keys: builtins.float
+    keys: _builtins.float
     """The estimated number of keys; KvService.Stats returns exact counts. 0 if no replica responded."""
-    bytes: builtins.float
+    bytes: _builtins.float
     """The estimated logical size of keys and values in bytes. 0 if no replica responded."""
-    @property
-    def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that hold a replica, ordered by id."""
 
-    @property
-    def voters(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes in `replicas` that are Raft voters."""
 
-    @property
-    def learners(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def learners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes in `replicas` that are Raft learners: they are catching up and do not vote yet."""
 
-    @property
-    def target(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def target(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that should hold a replica once all moves have finished."""
 
-    @property
-    def change(self) -> global___ShardChange:
+    @_builtins.property
+    def change(self) -> Global___ShardChange:
         """The replica move in progress. Absent if there is none."""
 
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        leader: builtins.str = ...,
-        replicas: collections.abc.Iterable[builtins.str] | None = ...,
-        keys: builtins.float = ...,
-        bytes: builtins.float = ...,
-        voters: collections.abc.Iterable[builtins.str] | None = ...,
-        learners: collections.abc.Iterable[builtins.str] | None = ...,
-        target: collections.abc.Iterable[builtins.str] | None = ...,
-        change: global___ShardChange | None = ...,
+        id: _builtins.int = ...,
+        leader: _builtins.str = ...,
+        replicas: _abc.Iterable[_builtins.str] | None = ...,
+        keys: _builtins.float = ...,
+        bytes: _builtins.float = ...,
+        voters: _abc.Iterable[_builtins.str] | None = ...,
+        learners: _abc.Iterable[_builtins.str] | None = ...,
+        target: _abc.Iterable[_builtins.str] | None = ...,
+        change: Global___ShardChange | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["change", b"change"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "change", b"change", "id", b"id", "keys", b"keys", "leader", b"leader", "learners", b"learners", "replicas", b"replicas", "target", b"target", "voters", b"voters"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "change", b"change", "id", b"id", "keys", b"keys", "leader", b"leader", "learners", b"learners", "replicas", b"replicas", "target", b"target", "voters", b"voters"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Shard = Shard
+Global___Shard: _TypeAlias = Shard  # noqa: Y015
 
-@typing.final
-class ShardChange(google.protobuf.message.Message):
+@_typing.final
+class ShardChange(_message.Message):
     """A replica move from one node to another."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FROM_FIELD_NUMBER: builtins.int
-    TO_FIELD_NUMBER: builtins.int
-    STEP_FIELD_NUMBER: builtins.int
-    ENTRIES_BEHIND_FIELD_NUMBER: builtins.int
-    PROGRESS_FIELD_NUMBER: builtins.int
-    SECONDS_LEFT_FIELD_NUMBER: builtins.int
-    to: builtins.str
+    FROM_FIELD_NUMBER: _builtins.int
+    TO_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    ENTRIES_BEHIND_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    SECONDS_LEFT_FIELD_NUMBER: _builtins.int
+    to: _builtins.str
     """The destination node. Empty if a replica is only being removed."""
-    step: builtins.str
+    step: _builtins.str
     """The current step: copying (the new replica receives data and log entries), joining (the new
     replica becomes a voter in place of the old one), leaving (the old replica is deleted), or
     splitting (a resharding is copying the shard into the new shards).
     """
-    entries_behind: builtins.int
+    entries_behind: _builtins.int
     """The number of log entries that the new replica is behind. 0 if it has caught up or its progress
     is unknown.
     """
-    progress: builtins.float
+    progress: _builtins.float
     """The estimated progress, from 0 to 1."""
-    seconds_left: builtins.float
+    seconds_left: _builtins.float
     """The estimated time remaining, in seconds. Absent if there is no estimate."""
     def __init__(
         self,
         *,
-        to: builtins.str = ...,
-        step: builtins.str = ...,
-        entries_behind: builtins.int = ...,
-        progress: builtins.float = ...,
-        seconds_left: builtins.float | None = ...,
+        to: _builtins.str = ...,
+        step: _builtins.str = ...,
+        entries_behind: _builtins.int = ...,
+        progress: _builtins.float = ...,
+        seconds_left: _builtins.float | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_seconds_left", b"_seconds_left", "seconds_left", b"seconds_left"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_seconds_left", b"_seconds_left", "entries_behind", b"entries_behind", "from", b"from", "progress", b"progress", "seconds_left", b"seconds_left", "step", b"step", "to", b"to"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_seconds_left", b"_seconds_left"]) -> typing.Literal["seconds_left"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_seconds_left", b"_seconds_left", "seconds_left", b"seconds_left"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_seconds_left", b"_seconds_left", "entries_behind", b"entries_behind", "from", b"from", "progress", b"progress", "seconds_left", b"seconds_left", "step", b"step", "to", b"to"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__seconds_left: _TypeAlias = _typing.Literal["seconds_left"]  # noqa: Y015
+    _WhichOneofArgType__seconds_left: _TypeAlias = _typing.Literal["_seconds_left", b"_seconds_left"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__seconds_left) -> _WhichOneofReturnType__seconds_left | None: ...
 
-global___ShardChange = ShardChange
+Global___ShardChange: _TypeAlias = ShardChange  # noqa: Y015
 
-@typing.final
-class MoveLeaderRequest(google.protobuf.message.Message):
+@_typing.final
+class MoveLeaderRequest(_message.Message):
     """Identifies a shard and its new leader."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number."""
-    node: builtins.str
+    node: _builtins.str
     """The id of the node that should become leader."""
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        node: builtins.str = ...,
+        shard: _builtins.int = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["node", b"node", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MoveLeaderRequest = MoveLeaderRequest
+Global___MoveLeaderRequest: _TypeAlias = MoveLeaderRequest  # noqa: Y015
 
-@typing.final
-class MoveLeaderResponse(google.protobuf.message.Message):
+@_typing.final
+class MoveLeaderResponse(_message.Message):
     """Leadership was transferred."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___MoveLeaderResponse = MoveLeaderResponse
+Global___MoveLeaderResponse: _TypeAlias = MoveLeaderResponse  # noqa: Y015
 
-@typing.final
-class CompactRequest(google.protobuf.message.Message):
+@_typing.final
+class CompactRequest(_message.Message):
     """Requests a compaction."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """Compact only this shard. If absent, all shards on the node are compacted."""
     def __init__(
         self,
         *,
-        shard: builtins.int | None = ...,
+        shard: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_shard", b"_shard", "shard", b"shard"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_shard", b"_shard"]) -> typing.Literal["shard"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "shard", b"shard"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__shard: _TypeAlias = _typing.Literal["shard"]  # noqa: Y015
+    _WhichOneofArgType__shard: _TypeAlias = _typing.Literal["_shard", b"_shard"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__shard) -> _WhichOneofReturnType__shard | None: ...
 
-global___CompactRequest = CompactRequest
+Global___CompactRequest: _TypeAlias = CompactRequest  # noqa: Y015
 
-@typing.final
-class CompactResponse(google.protobuf.message.Message):
+@_typing.final
+class CompactResponse(_message.Message):
     """The compaction is done."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    shards: builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    shards: _builtins.int
     """The number of shards compacted."""
     def __init__(
         self,
         *,
-        shards: builtins.int = ...,
+        shards: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CompactResponse = CompactResponse
+Global___CompactResponse: _TypeAlias = CompactResponse  # noqa: Y015
 
-@typing.final
-class FlushRequest(google.protobuf.message.Message):
+@_typing.final
+class FlushRequest(_message.Message):
     """Requests a flush."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FlushRequest = FlushRequest
+Global___FlushRequest: _TypeAlias = FlushRequest  # noqa: Y015
 
-@typing.final
-class FlushResponse(google.protobuf.message.Message):
+@_typing.final
+class FlushResponse(_message.Message):
     """All earlier writes have been flushed to SSTables."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___FlushResponse = FlushResponse
+Global___FlushResponse: _TypeAlias = FlushResponse  # noqa: Y015
 
-@typing.final
-class GetConfigRequest(google.protobuf.message.Message):
+@_typing.final
+class GetConfigRequest(_message.Message):
     """Requests the effective configuration."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetConfigRequest = GetConfigRequest
+Global___GetConfigRequest: _TypeAlias = GetConfigRequest  # noqa: Y015
 
-@typing.final
-class GetConfigResponse(google.protobuf.message.Message):
+@_typing.final
+class GetConfigResponse(_message.Message):
     """The configuration."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    VALUES_FIELD_NUMBER: builtins.int
-    @property
-    def values(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ConfigValue]:
+    VALUES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def values(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConfigValue]:
         """The values, ordered by key."""
 
     def __init__(
         self,
         *,
-        values: collections.abc.Iterable[global___ConfigValue] | None = ...,
+        values: _abc.Iterable[Global___ConfigValue] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["values", b"values"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetConfigResponse = GetConfigResponse
+Global___GetConfigResponse: _TypeAlias = GetConfigResponse  # noqa: Y015
 
-@typing.final
-class ConfigValue(google.protobuf.message.Message):
+@_typing.final
+class ConfigValue(_message.Message):
     """One value of the configuration."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    ORIGIN_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """Dotted key, for example kvstore.storage.data-dir."""
-    value: builtins.str
+    value: _builtins.str
     """The effective value. Secrets are "******"."""
-    origin: builtins.str
+    origin: _builtins.str
     """The value's source: the default, a file and line, an environment variable, or --set."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        value: builtins.str = ...,
-        origin: builtins.str = ...,
+        key: _builtins.str = ...,
+        value: _builtins.str = ...,
+        origin: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "origin", b"origin", "value", b"value"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "origin", b"origin", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ConfigValue = ConfigValue
+Global___ConfigValue: _TypeAlias = ConfigValue  # noqa: Y015
 
-@typing.final
-class CreateBackupRequest(google.protobuf.message.Message):
+@_typing.final
+class CreateBackupRequest(_message.Message):
     """Requests a backup of this node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The backup's name: 1 to 64 characters from `[A-Za-z0-9._-]`, not starting with a dot. Defaults
     to the current time in UTC.
     """
     def __init__(
         self,
         *,
-        name: builtins.str | None = ...,
+        name: _builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_name", b"_name", "name", b"name"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_name", b"_name", "name", b"name"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_name", b"_name"]) -> typing.Literal["name"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_name", b"_name", "name", b"name"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_name", b"_name", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__name: _TypeAlias = _typing.Literal["name"]  # noqa: Y015
+    _WhichOneofArgType__name: _TypeAlias = _typing.Literal["_name", b"_name"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__name) -> _WhichOneofReturnType__name | None: ...
 
-global___CreateBackupRequest = CreateBackupRequest
+Global___CreateBackupRequest: _TypeAlias = CreateBackupRequest  # noqa: Y015
 
-@typing.final
-class CreateBackupResponse(google.protobuf.message.Message):
+@_typing.final
+class CreateBackupResponse(_message.Message):
     """The backup is complete, synced and verified."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PATH_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    FILES_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    path: builtins.str
+    PATH_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
     """The backup's directory on the node."""
-    bytes: builtins.float
+    bytes: _builtins.float
     """The backup's size in bytes."""
-    files: builtins.int
+    files: _builtins.int
     """The number of files in the backup."""
-    keys: builtins.float
+    keys: _builtins.float
     """The estimated number of keys in the backup."""
     def __init__(
         self,
         *,
-        path: builtins.str = ...,
-        bytes: builtins.float = ...,
-        files: builtins.int = ...,
-        keys: builtins.float = ...,
+        path: _builtins.str = ...,
+        bytes: _builtins.float = ...,
+        files: _builtins.int = ...,
+        keys: _builtins.float = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "files", b"files", "keys", b"keys", "path", b"path"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "files", b"files", "keys", b"keys", "path", b"path"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CreateBackupResponse = CreateBackupResponse
+Global___CreateBackupResponse: _TypeAlias = CreateBackupResponse  # noqa: Y015
 
-@typing.final
-class ListBackupsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListBackupsRequest(_message.Message):
     """Requests a page of the backups in `kvstore.backup.url`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LIMIT_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    limit: builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    limit: _builtins.int
     """The maximum number of backups: 1 to 1,000. 0 means 50."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous page. Empty for the first page."""
     def __init__(
         self,
         *,
-        limit: builtins.int = ...,
-        page_token: builtins.str = ...,
+        limit: _builtins.int = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["limit", b"limit", "page_token", b"page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListBackupsRequest = ListBackupsRequest
+Global___ListBackupsRequest: _TypeAlias = ListBackupsRequest  # noqa: Y015
 
-@typing.final
-class ListBackupsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListBackupsResponse(_message.Message):
     """A page of backups, and the status of the backups that the nodes run."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TARGET_FIELD_NUMBER: builtins.int
-    ENCRYPTED_FIELD_NUMBER: builtins.int
-    BACKUPS_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    TOTAL_FIELD_NUMBER: builtins.int
-    TARGET_ERROR_FIELD_NUMBER: builtins.int
-    RUNNING_FIELD_NUMBER: builtins.int
-    LAST_FAILURE_FIELD_NUMBER: builtins.int
-    SCHEDULE_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    target: builtins.str
+    TARGET_FIELD_NUMBER: _builtins.int
+    ENCRYPTED_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    TOTAL_FIELD_NUMBER: _builtins.int
+    TARGET_ERROR_FIELD_NUMBER: _builtins.int
+    RUNNING_FIELD_NUMBER: _builtins.int
+    LAST_FAILURE_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    target: _builtins.str
     """The node's `kvstore.backup.url`, without credentials. Empty if no target is configured."""
-    encrypted: builtins.bool
+    encrypted: _builtins.bool
     """True if the node has a `kvstore.backup.key-file`. All backups in a target use the same key."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """The token for the next page. Empty on the last page."""
-    total: builtins.int
+    total: _builtins.int
     """The number of backups on all pages."""
-    target_error: builtins.str
+    target_error: _builtins.str
     """The reason why the target cannot be listed, in which case `backups` is empty. Empty otherwise."""
-    node: builtins.str
+    node: _builtins.str
     """The responding node."""
-    @property
-    def backups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___StoredBackup]:
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredBackup]:
         """The backups, newest first. A backup with a custom name is ordered by the modification time of
         its manifest.
         """
 
-    @property
-    def running(self) -> global___RunningBackup:
+    @_builtins.property
+    def running(self) -> Global___RunningBackup:
         """The backup that a node is running. Absent if there is none, and below cluster version 3."""
 
-    @property
-    def last_failure(self) -> global___BackupFailure:
+    @_builtins.property
+    def last_failure(self) -> Global___BackupFailure:
         """The failure of the last backup that a node ran. Absent if that backup succeeded."""
 
-    @property
-    def schedule(self) -> global___BackupSchedule:
+    @_builtins.property
+    def schedule(self) -> Global___BackupSchedule:
         """The backup schedule. Absent if scheduled backups are disabled."""
 
     def __init__(
         self,
         *,
-        target: builtins.str = ...,
-        encrypted: builtins.bool = ...,
-        backups: collections.abc.Iterable[global___StoredBackup] | None = ...,
-        next_page_token: builtins.str = ...,
-        total: builtins.int = ...,
-        target_error: builtins.str = ...,
-        running: global___RunningBackup | None = ...,
-        last_failure: global___BackupFailure | None = ...,
-        schedule: global___BackupSchedule | None = ...,
-        node: builtins.str = ...,
+        target: _builtins.str = ...,
+        encrypted: _builtins.bool = ...,
+        backups: _abc.Iterable[Global___StoredBackup] | None = ...,
+        next_page_token: _builtins.str = ...,
+        total: _builtins.int = ...,
+        target_error: _builtins.str = ...,
+        running: Global___RunningBackup | None = ...,
+        last_failure: Global___BackupFailure | None = ...,
+        schedule: Global___BackupSchedule | None = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["last_failure", b"last_failure", "running", b"running", "schedule", b"schedule"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["backups", b"backups", "encrypted", b"encrypted", "last_failure", b"last_failure", "next_page_token", b"next_page_token", "node", b"node", "running", b"running", "schedule", b"schedule", "target", b"target", "target_error", b"target_error", "total", b"total"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last_failure", b"last_failure", "running", b"running", "schedule", b"schedule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "encrypted", b"encrypted", "last_failure", b"last_failure", "next_page_token", b"next_page_token", "node", b"node", "running", b"running", "schedule", b"schedule", "target", b"target", "target_error", b"target_error", "total", b"total"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListBackupsResponse = ListBackupsResponse
+Global___ListBackupsResponse: _TypeAlias = ListBackupsResponse  # noqa: Y015
 
-@typing.final
-class StoredBackup(google.protobuf.message.Message):
+@_typing.final
+class StoredBackup(_message.Message):
     """A backup in the target."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    STARTED_SECONDS_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    SCHEDULED_FIELD_NUMBER: builtins.int
-    CONSISTENT_FIELD_NUMBER: builtins.int
-    OTHER_CLUSTER_FIELD_NUMBER: builtins.int
-    ERROR_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    STARTED_SECONDS_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    SCHEDULED_FIELD_NUMBER: _builtins.int
+    CONSISTENT_FIELD_NUMBER: _builtins.int
+    OTHER_CLUSTER_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The backup's name, for `kvstore backup restore --name`."""
-    started_seconds: builtins.float
+    started_seconds: _builtins.float
     """The start time in seconds since the Unix epoch, or the manifest's modification time if `error`
     is set.
     """
-    keys: builtins.int
+    keys: _builtins.int
     """The estimated number of keys."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The size in bytes, including files that other backups share."""
-    scheduled: builtins.bool
+    scheduled: _builtins.bool
     """True if the schedule started the backup, and false if a user did. Absent for backups of release
     0.2.0.
     """
-    consistent: builtins.bool
+    consistent: _builtins.bool
     """True if the backup is consistent across shards."""
-    other_cluster: builtins.bool
+    other_cluster: _builtins.bool
     """True if the backup is of another cluster that uses, or used, the same target."""
-    error: builtins.str
+    error: _builtins.str
     """The reason why the manifest cannot be read, in which case only the name and time are set."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        started_seconds: builtins.float = ...,
-        keys: builtins.int = ...,
-        bytes: builtins.int = ...,
-        scheduled: builtins.bool | None = ...,
-        consistent: builtins.bool = ...,
-        other_cluster: builtins.bool = ...,
-        error: builtins.str = ...,
+        name: _builtins.str = ...,
+        started_seconds: _builtins.float = ...,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+        scheduled: _builtins.bool | None = ...,
+        consistent: _builtins.bool = ...,
+        other_cluster: _builtins.bool = ...,
+        error: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_scheduled", b"_scheduled", "scheduled", b"scheduled"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_scheduled", b"_scheduled", "bytes", b"bytes", "consistent", b"consistent", "error", b"error", "keys", b"keys", "name", b"name", "other_cluster", b"other_cluster", "scheduled", b"scheduled", "started_seconds", b"started_seconds"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_scheduled", b"_scheduled"]) -> typing.Literal["scheduled"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_scheduled", b"_scheduled", "scheduled", b"scheduled"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_scheduled", b"_scheduled", "bytes", b"bytes", "consistent", b"consistent", "error", b"error", "keys", b"keys", "name", b"name", "other_cluster", b"other_cluster", "scheduled", b"scheduled", "started_seconds", b"started_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__scheduled: _TypeAlias = _typing.Literal["scheduled"]  # noqa: Y015
+    _WhichOneofArgType__scheduled: _TypeAlias = _typing.Literal["_scheduled", b"_scheduled"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__scheduled) -> _WhichOneofReturnType__scheduled | None: ...
 
-global___StoredBackup = StoredBackup
+Global___StoredBackup: _TypeAlias = StoredBackup  # noqa: Y015
 
-@typing.final
-class RunningBackup(google.protobuf.message.Message):
+@_typing.final
+class RunningBackup(_message.Message):
     """A backup that a node is running."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    STARTED_SECONDS_FIELD_NUMBER: builtins.int
-    SCHEDULED_FIELD_NUMBER: builtins.int
-    DONE_BYTES_FIELD_NUMBER: builtins.int
-    TOTAL_BYTES_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    STARTED_SECONDS_FIELD_NUMBER: _builtins.int
+    SCHEDULED_FIELD_NUMBER: _builtins.int
+    DONE_BYTES_FIELD_NUMBER: _builtins.int
+    TOTAL_BYTES_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The node that writes the backup to the target."""
-    started_seconds: builtins.float
+    started_seconds: _builtins.float
     """The time of the request, in seconds since the Unix epoch."""
-    scheduled: builtins.bool
+    scheduled: _builtins.bool
     """True if the schedule started the backup."""
-    done_bytes: builtins.int
+    done_bytes: _builtins.int
     """The bytes copied so far."""
-    total_bytes: builtins.int
+    total_bytes: _builtins.int
     """The bytes to copy. 0 if they are not known yet, or if the node does not respond."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        started_seconds: builtins.float = ...,
-        scheduled: builtins.bool = ...,
-        done_bytes: builtins.int = ...,
-        total_bytes: builtins.int = ...,
+        node: _builtins.str = ...,
+        started_seconds: _builtins.float = ...,
+        scheduled: _builtins.bool = ...,
+        done_bytes: _builtins.int = ...,
+        total_bytes: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["done_bytes", b"done_bytes", "node", b"node", "scheduled", b"scheduled", "started_seconds", b"started_seconds", "total_bytes", b"total_bytes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done_bytes", b"done_bytes", "node", b"node", "scheduled", b"scheduled", "started_seconds", b"started_seconds", "total_bytes", b"total_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RunningBackup = RunningBackup
+Global___RunningBackup: _TypeAlias = RunningBackup  # noqa: Y015
 
-@typing.final
-class BackupFailure(google.protobuf.message.Message):
+@_typing.final
+class BackupFailure(_message.Message):
     """A backup that failed, or a scheduled backup after which old backups could not be deleted."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    MESSAGE_FIELD_NUMBER: builtins.int
-    FAILED_SECONDS_FIELD_NUMBER: builtins.int
-    SCHEDULED_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    message: builtins.str
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    FAILED_SECONDS_FIELD_NUMBER: _builtins.int
+    SCHEDULED_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    message: _builtins.str
     """A human-readable reason."""
-    failed_seconds: builtins.float
+    failed_seconds: _builtins.float
     """The time of the failure in seconds since the Unix epoch. 0 below cluster version 3."""
-    scheduled: builtins.bool
+    scheduled: _builtins.bool
     """True if the schedule started the backup."""
-    node: builtins.str
+    node: _builtins.str
     """The node that ran the backup. Empty below cluster version 3."""
     def __init__(
         self,
         *,
-        message: builtins.str = ...,
-        failed_seconds: builtins.float = ...,
-        scheduled: builtins.bool = ...,
-        node: builtins.str = ...,
+        message: _builtins.str = ...,
+        failed_seconds: _builtins.float = ...,
+        scheduled: _builtins.bool = ...,
+        node: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["failed_seconds", b"failed_seconds", "message", b"message", "node", b"node", "scheduled", b"scheduled"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed_seconds", b"failed_seconds", "message", b"message", "node", b"node", "scheduled", b"scheduled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BackupFailure = BackupFailure
+Global___BackupFailure: _TypeAlias = BackupFailure  # noqa: Y015
 
-@typing.final
-class StartBackupRequest(google.protobuf.message.Message):
+@_typing.final
+class StartBackupRequest(_message.Message):
     """Requests a cluster backup to `kvstore.backup.url`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StartBackupRequest = StartBackupRequest
+Global___StartBackupRequest: _TypeAlias = StartBackupRequest  # noqa: Y015
 
-@typing.final
-class StartBackupResponse(google.protobuf.message.Message):
+@_typing.final
+class StartBackupResponse(_message.Message):
     """A backup is running, and continues if the client disconnects."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUNNING_FIELD_NUMBER: builtins.int
-    ALREADY_RUNNING_FIELD_NUMBER: builtins.int
-    already_running: builtins.bool
+    RUNNING_FIELD_NUMBER: _builtins.int
+    ALREADY_RUNNING_FIELD_NUMBER: _builtins.int
+    already_running: _builtins.bool
     """True if the backup was running before this call, and so may lack the latest writes."""
-    @property
-    def running(self) -> global___RunningBackup:
+    @_builtins.property
+    def running(self) -> Global___RunningBackup:
         """The backup."""
 
     def __init__(
         self,
         *,
-        running: global___RunningBackup | None = ...,
-        already_running: builtins.bool = ...,
+        running: Global___RunningBackup | None = ...,
+        already_running: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["running", b"running"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["already_running", b"already_running", "running", b"running"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["running", b"running"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["already_running", b"already_running", "running", b"running"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___StartBackupResponse = StartBackupResponse
+Global___StartBackupResponse: _TypeAlias = StartBackupResponse  # noqa: Y015
 
-@typing.final
-class BeginBackupRequest(google.protobuf.message.Message):
+@_typing.final
+class BeginBackupRequest(_message.Message):
     """Requests a backup snapshot of the cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SUPPORTS_KEY_GROUPS_FIELD_NUMBER: builtins.int
-    supports_key_groups: builtins.bool
+    SUPPORTS_KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    supports_key_groups: _builtins.bool
     """True if the client stores `key_groups` of the response. A cluster with key groups requires it."""
     def __init__(
         self,
         *,
-        supports_key_groups: builtins.bool = ...,
+        supports_key_groups: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["supports_key_groups", b"supports_key_groups"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["supports_key_groups", b"supports_key_groups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BeginBackupRequest = BeginBackupRequest
+Global___BeginBackupRequest: _TypeAlias = BeginBackupRequest  # noqa: Y015
 
-@typing.final
-class BeginBackupResponse(google.protobuf.message.Message):
+@_typing.final
+class BeginBackupResponse(_message.Message):
     """Describes a backup snapshot."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    CLUSTER_FIELD_NUMBER: builtins.int
-    ENGINE_FIELD_NUMBER: builtins.int
-    CONSISTENT_FIELD_NUMBER: builtins.int
-    ACCESS_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    HAS_LEASES_FIELD_NUMBER: builtins.int
-    run: builtins.str
+    RUN_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    ENGINE_FIELD_NUMBER: _builtins.int
+    CONSISTENT_FIELD_NUMBER: _builtins.int
+    ACCESS_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    HAS_LEASES_FIELD_NUMBER: _builtins.int
+    run: _builtins.str
     """The snapshot's id, for ReadBackup and EndBackup."""
-    cluster: builtins.str
+    cluster: _builtins.str
     """The cluster's id."""
-    engine: builtins.str
+    engine: _builtins.str
     """The storage engine that wrote the files: lsm, sled or memory."""
-    consistent: builtins.bool
+    consistent: _builtins.bool
     """True if all shards were captured at the same point in time. If false, each shard is consistent
     only on its own.
     """
-    access: builtins.str
+    access: _builtins.str
     """Roles, users and tokens, as JSON. Empty if they have not been changed since the cluster was
     created.
     """
-    has_leases: builtins.bool
+    has_leases: _builtins.bool
     """True if the cluster had leases or leased keys just after the checkpoints were taken."""
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BackupShard]:
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupShard]:
         """The shards, ordered by number."""
 
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """The rule by which keys were assigned to these shards. Absent if whole keys were hashed."""
 
     def __init__(
         self,
         *,
-        run: builtins.str = ...,
-        cluster: builtins.str = ...,
-        engine: builtins.str = ...,
-        consistent: builtins.bool = ...,
-        access: builtins.str = ...,
-        shards: collections.abc.Iterable[global___BackupShard] | None = ...,
-        key_groups: global___KeyGroupRule | None = ...,
-        has_leases: builtins.bool = ...,
+        run: _builtins.str = ...,
+        cluster: _builtins.str = ...,
+        engine: _builtins.str = ...,
+        consistent: _builtins.bool = ...,
+        access: _builtins.str = ...,
+        shards: _abc.Iterable[Global___BackupShard] | None = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
+        has_leases: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["access", b"access", "cluster", b"cluster", "consistent", b"consistent", "engine", b"engine", "has_leases", b"has_leases", "key_groups", b"key_groups", "run", b"run", "shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key_groups", b"key_groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "cluster", b"cluster", "consistent", b"consistent", "engine", b"engine", "has_leases", b"has_leases", "key_groups", b"key_groups", "run", b"run", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BeginBackupResponse = BeginBackupResponse
+Global___BeginBackupResponse: _TypeAlias = BeginBackupResponse  # noqa: Y015
 
-@typing.final
-class BackupShard(google.protobuf.message.Message):
+@_typing.final
+class BackupShard(_message.Message):
     """One shard of a backup snapshot."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARD_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    LAST_VERSION_FIELD_NUMBER: builtins.int
-    NOW_MS_FIELD_NUMBER: builtins.int
-    FILES_FIELD_NUMBER: builtins.int
-    shard: builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    LAST_VERSION_FIELD_NUMBER: _builtins.int
+    NOW_MS_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
     """The shard's number."""
-    node: builtins.str
+    node: _builtins.str
     """The node that has the files."""
-    keys: builtins.float
+    keys: _builtins.float
     """The estimated number of keys in the shard."""
-    last_version: builtins.int
+    last_version: _builtins.int
     """An upper bound on the versions in the shard."""
-    now_ms: builtins.int
+    now_ms: _builtins.int
     """The time of the snapshot, in milliseconds since the Unix epoch. Remaining TTLs are measured
     from this time.
     """
-    @property
-    def files(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BackupFile]:
+    @_builtins.property
+    def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupFile]:
         """The shard's files."""
 
     def __init__(
         self,
         *,
-        shard: builtins.int = ...,
-        node: builtins.str = ...,
-        keys: builtins.float = ...,
-        last_version: builtins.int = ...,
-        now_ms: builtins.int = ...,
-        files: collections.abc.Iterable[global___BackupFile] | None = ...,
+        shard: _builtins.int = ...,
+        node: _builtins.str = ...,
+        keys: _builtins.float = ...,
+        last_version: _builtins.int = ...,
+        now_ms: _builtins.int = ...,
+        files: _abc.Iterable[Global___BackupFile] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["files", b"files", "keys", b"keys", "last_version", b"last_version", "node", b"node", "now_ms", b"now_ms", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["files", b"files", "keys", b"keys", "last_version", b"last_version", "node", b"node", "now_ms", b"now_ms", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BackupShard = BackupShard
+Global___BackupShard: _TypeAlias = BackupShard  # noqa: Y015
 
-@typing.final
-class BackupFile(google.protobuf.message.Message):
+@_typing.final
+class BackupFile(_message.Message):
     """One file of a backup snapshot."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    UID_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    UID_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The file's name."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The file's size in bytes."""
-    uid: builtins.int
+    uid: _builtins.int
     """A unique id for an immutable file, which incremental backups can share. Absent if the file
     cannot be shared.
     """
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        bytes: builtins.int = ...,
-        uid: builtins.int | None = ...,
+        name: _builtins.str = ...,
+        bytes: _builtins.int = ...,
+        uid: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_uid", b"_uid", "uid", b"uid"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_uid", b"_uid", "bytes", b"bytes", "name", b"name", "uid", b"uid"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_uid", b"_uid"]) -> typing.Literal["uid"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_uid", b"_uid", "uid", b"uid"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_uid", b"_uid", "bytes", b"bytes", "name", b"name", "uid", b"uid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__uid: _TypeAlias = _typing.Literal["uid"]  # noqa: Y015
+    _WhichOneofArgType__uid: _TypeAlias = _typing.Literal["_uid", b"_uid"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__uid) -> _WhichOneofReturnType__uid | None: ...
 
-global___BackupFile = BackupFile
+Global___BackupFile: _TypeAlias = BackupFile  # noqa: Y015
 
-@typing.final
-class ReadBackupRequest(google.protobuf.message.Message):
+@_typing.final
+class ReadBackupRequest(_message.Message):
     """Identifies a snapshot file and an offset in it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    SHARD_FIELD_NUMBER: builtins.int
-    FILE_FIELD_NUMBER: builtins.int
-    OFFSET_FIELD_NUMBER: builtins.int
-    run: builtins.str
+    RUN_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    FILE_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    run: _builtins.str
     """The snapshot's id, from BeginBackupResponse."""
-    node: builtins.str
+    node: _builtins.str
     """The node that has the file."""
-    shard: builtins.int
+    shard: _builtins.int
     """The shard."""
-    file: builtins.str
+    file: _builtins.str
     """The name of the file."""
-    offset: builtins.int
+    offset: _builtins.int
     """The byte offset at which to start reading."""
     def __init__(
         self,
         *,
-        run: builtins.str = ...,
-        node: builtins.str = ...,
-        shard: builtins.int = ...,
-        file: builtins.str = ...,
-        offset: builtins.int = ...,
+        run: _builtins.str = ...,
+        node: _builtins.str = ...,
+        shard: _builtins.int = ...,
+        file: _builtins.str = ...,
+        offset: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["file", b"file", "node", b"node", "offset", b"offset", "run", b"run", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file", b"file", "node", b"node", "offset", b"offset", "run", b"run", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReadBackupRequest = ReadBackupRequest
+Global___ReadBackupRequest: _TypeAlias = ReadBackupRequest  # noqa: Y015
 
-@typing.final
-class ReadBackupResponse(google.protobuf.message.Message):
+@_typing.final
+class ReadBackupResponse(_message.Message):
     """The next chunk of a file."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DATA_FIELD_NUMBER: builtins.int
-    CRC32C_FIELD_NUMBER: builtins.int
-    data: builtins.bytes
+    DATA_FIELD_NUMBER: _builtins.int
+    CRC32C_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
     """The bytes."""
-    crc32c: builtins.int
+    crc32c: _builtins.int
     """The CRC-32C of `data`."""
     def __init__(
         self,
         *,
-        data: builtins.bytes = ...,
-        crc32c: builtins.int = ...,
+        data: _builtins.bytes = ...,
+        crc32c: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["crc32c", b"crc32c", "data", b"data"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["crc32c", b"crc32c", "data", b"data"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReadBackupResponse = ReadBackupResponse
+Global___ReadBackupResponse: _TypeAlias = ReadBackupResponse  # noqa: Y015
 
-@typing.final
-class VerifyBackupFileRequest(google.protobuf.message.Message):
+@_typing.final
+class VerifyBackupFileRequest(_message.Message):
     """Identifies an SSTable of a backup snapshot."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    SHARD_FIELD_NUMBER: builtins.int
-    FILE_FIELD_NUMBER: builtins.int
-    run: builtins.str
+    RUN_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    FILE_FIELD_NUMBER: _builtins.int
+    run: _builtins.str
     """The snapshot's id, from BeginBackupResponse."""
-    node: builtins.str
+    node: _builtins.str
     """The node that has the file."""
-    shard: builtins.int
+    shard: _builtins.int
     """The shard."""
-    file: builtins.str
+    file: _builtins.str
     """The name of the file."""
     def __init__(
         self,
         *,
-        run: builtins.str = ...,
-        node: builtins.str = ...,
-        shard: builtins.int = ...,
-        file: builtins.str = ...,
+        run: _builtins.str = ...,
+        node: _builtins.str = ...,
+        shard: _builtins.int = ...,
+        file: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["file", b"file", "node", b"node", "run", b"run", "shard", b"shard"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file", b"file", "node", b"node", "run", b"run", "shard", b"shard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___VerifyBackupFileRequest = VerifyBackupFileRequest
+Global___VerifyBackupFileRequest: _TypeAlias = VerifyBackupFileRequest  # noqa: Y015
 
-@typing.final
-class VerifyBackupFileResponse(google.protobuf.message.Message):
+@_typing.final
+class VerifyBackupFileResponse(_message.Message):
     """The result of verifying a file on its node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CORRUPT_FIELD_NUMBER: builtins.int
-    REPLICATED_FIELD_NUMBER: builtins.int
-    corrupt: builtins.bool
+    CORRUPT_FIELD_NUMBER: _builtins.int
+    REPLICATED_FIELD_NUMBER: _builtins.int
+    corrupt: _builtins.bool
     """Whether the node's copy of the file is corrupt."""
-    replicated: builtins.bool
+    replicated: _builtins.bool
     """Whether the shard has replicas on other nodes."""
     def __init__(
         self,
         *,
-        corrupt: builtins.bool = ...,
-        replicated: builtins.bool = ...,
+        corrupt: _builtins.bool = ...,
+        replicated: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["corrupt", b"corrupt", "replicated", b"replicated"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["corrupt", b"corrupt", "replicated", b"replicated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___VerifyBackupFileResponse = VerifyBackupFileResponse
+Global___VerifyBackupFileResponse: _TypeAlias = VerifyBackupFileResponse  # noqa: Y015
 
-@typing.final
-class EndBackupRequest(google.protobuf.message.Message):
+@_typing.final
+class EndBackupRequest(_message.Message):
     """Identifies a backup snapshot to release."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    run: builtins.str
+    RUN_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    run: _builtins.str
     """The snapshot's id, from BeginBackupResponse."""
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that hold files of the snapshot."""
 
     def __init__(
         self,
         *,
-        run: builtins.str = ...,
-        nodes: collections.abc.Iterable[builtins.str] | None = ...,
+        run: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["nodes", b"nodes", "run", b"run"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["nodes", b"nodes", "run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EndBackupRequest = EndBackupRequest
+Global___EndBackupRequest: _TypeAlias = EndBackupRequest  # noqa: Y015
 
-@typing.final
-class EndBackupResponse(google.protobuf.message.Message):
+@_typing.final
+class EndBackupResponse(_message.Message):
     """The nodes are deleting the snapshot's files. Nodes that are down delete them later."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EndBackupResponse = EndBackupResponse
+Global___EndBackupResponse: _TypeAlias = EndBackupResponse  # noqa: Y015
 
-@typing.final
-class BeginRestoreRequest(google.protobuf.message.Message):
+@_typing.final
+class BeginRestoreRequest(_message.Message):
     """Identifies the backup to restore."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FINGERPRINT_FIELD_NUMBER: builtins.int
-    SUPPORTS_KEY_GROUPS_FIELD_NUMBER: builtins.int
-    fingerprint: builtins.int
+    FINGERPRINT_FIELD_NUMBER: _builtins.int
+    SUPPORTS_KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    fingerprint: _builtins.int
     """A checksum of the backup. An interrupted restore with the same checksum is resumed."""
-    supports_key_groups: builtins.bool
+    supports_key_groups: _builtins.bool
     """True if the client applies `key_groups` of the response. A cluster with key groups requires it."""
     def __init__(
         self,
         *,
-        fingerprint: builtins.int = ...,
-        supports_key_groups: builtins.bool = ...,
+        fingerprint: _builtins.int = ...,
+        supports_key_groups: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["fingerprint", b"fingerprint", "supports_key_groups", b"supports_key_groups"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fingerprint", b"fingerprint", "supports_key_groups", b"supports_key_groups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BeginRestoreRequest = BeginRestoreRequest
+Global___BeginRestoreRequest: _TypeAlias = BeginRestoreRequest  # noqa: Y015
 
-@typing.final
-class BeginRestoreResponse(google.protobuf.message.Message):
+@_typing.final
+class BeginRestoreResponse(_message.Message):
     """The cluster is in restore mode. It rejects other reads and writes until EndRestore."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    SLICES_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    SLICES_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id."""
-    @property
-    def slices(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestoredSlice]:
+    @_builtins.property
+    def slices(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredSlice]:
         """The progress of each slice of the key space, in order. Keys are hashed to slices with the
         formula that GetRingResponse gives for shards.
         """
 
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """The rule by which keys are assigned to the slices. Absent if whole keys are hashed."""
 
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        slices: collections.abc.Iterable[global___RestoredSlice] | None = ...,
-        key_groups: global___KeyGroupRule | None = ...,
+        run: _builtins.int = ...,
+        slices: _abc.Iterable[Global___RestoredSlice] | None = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["key_groups", b"key_groups", "run", b"run", "slices", b"slices"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key_groups", b"key_groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key_groups", b"key_groups", "run", b"run", "slices", b"slices"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BeginRestoreResponse = BeginRestoreResponse
+Global___BeginRestoreResponse: _TypeAlias = BeginRestoreResponse  # noqa: Y015
 
-@typing.final
-class RestoredSlice(google.protobuf.message.Message):
+@_typing.final
+class RestoredSlice(_message.Message):
     """The restore progress of one slice of the key space."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NEXT_FIELD_NUMBER: builtins.int
-    DONE_FIELD_NUMBER: builtins.int
-    next: builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    next: _builtins.int
     """The number of the next batch that the slice expects."""
-    done: builtins.bool
+    done: _builtins.bool
     """Whether the slice has received all its batches."""
     def __init__(
         self,
         *,
-        next: builtins.int = ...,
-        done: builtins.bool = ...,
+        next: _builtins.int = ...,
+        done: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["done", b"done", "next", b"next"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "next", b"next"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoredSlice = RestoredSlice
+Global___RestoredSlice: _TypeAlias = RestoredSlice  # noqa: Y015
 
-@typing.final
-class LoadRowsRequest(google.protobuf.message.Message):
+@_typing.final
+class LoadRowsRequest(_message.Message):
     """A batch of rows for one slice."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    SLICE_FIELD_NUMBER: builtins.int
-    NUMBER_FIELD_NUMBER: builtins.int
-    ROWS_FIELD_NUMBER: builtins.int
-    LEASES_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    SLICE_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    slice: builtins.int
+    slice: _builtins.int
     """The slice, from 0."""
-    number: builtins.int
+    number: _builtins.int
     """The batch's sequence number within the slice, from 0."""
-    @property
-    def rows(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedRow]:
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedRow]:
         """The rows."""
 
-    @property
-    def leases(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedLease]:
+    @_builtins.property
+    def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedLease]:
         """The leases whose home is this slice. Needs cluster version 3; check GetRing first, because
         release 0.2.0 ignores this field.
         """
@@ -2467,123 +2832,144 @@ class LoadRowsRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        slice: builtins.int = ...,
-        number: builtins.int = ...,
-        rows: collections.abc.Iterable[global___LoadedRow] | None = ...,
-        leases: collections.abc.Iterable[global___LoadedLease] | None = ...,
+        run: _builtins.int = ...,
+        slice: _builtins.int = ...,
+        number: _builtins.int = ...,
+        rows: _abc.Iterable[Global___LoadedRow] | None = ...,
+        leases: _abc.Iterable[Global___LoadedLease] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["leases", b"leases", "number", b"number", "rows", b"rows", "run", b"run", "slice", b"slice"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leases", b"leases", "number", b"number", "rows", b"rows", "run", b"run", "slice", b"slice"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadRowsRequest = LoadRowsRequest
+Global___LoadRowsRequest: _TypeAlias = LoadRowsRequest  # noqa: Y015
 
-@typing.final
-class LoadedLease(google.protobuf.message.Message):
+@_typing.final
+class LoadedLease(_message.Message):
     """A lease from a backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    GRANTED_TTL_FIELD_NUMBER: builtins.int
-    LIVES_MS_FIELD_NUMBER: builtins.int
-    OWNER_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    GRANTED_TTL_FIELD_NUMBER: _builtins.int
+    LIVES_MS_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The lease's id."""
-    granted_ttl: builtins.int
+    granted_ttl: _builtins.int
     """The seconds that each renewal allows; at least 1."""
-    lives_ms: builtins.int
+    lives_ms: _builtins.int
     """The remaining time in milliseconds."""
-    owner: builtins.str
+    owner: _builtins.str
     """The user who was granted the lease. Empty without authentication."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        granted_ttl: builtins.int = ...,
-        lives_ms: builtins.int = ...,
-        owner: builtins.str = ...,
+        id: _builtins.int = ...,
+        granted_ttl: _builtins.int = ...,
+        lives_ms: _builtins.int = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["granted_ttl", b"granted_ttl", "id", b"id", "lives_ms", b"lives_ms", "owner", b"owner"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted_ttl", b"granted_ttl", "id", b"id", "lives_ms", b"lives_ms", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadedLease = LoadedLease
+Global___LoadedLease: _TypeAlias = LoadedLease  # noqa: Y015
 
-@typing.final
-class LoadedRow(google.protobuf.message.Message):
+@_typing.final
+class LoadedRow(_message.Message):
     """A document from a backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    JSON_FIELD_NUMBER: builtins.int
-    RAW_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    LIVES_MS_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    JSON_FIELD_NUMBER: _builtins.int
+    RAW_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    LIVES_MS_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    json: builtins.bytes
+    json: _builtins.bytes
     """JSON text."""
-    raw: builtins.bytes
+    raw: _builtins.bytes
     """Arbitrary bytes."""
-    version: builtins.int
+    version: _builtins.int
     """The document's original version."""
-    lives_ms: builtins.int
+    lives_ms: _builtins.int
     """The remaining TTL in milliseconds. Absent if the key does not expire."""
-    lease: builtins.int
+    lease: _builtins.int
     """The lease to which the key is attached. Cannot be combined with `lives_ms`. Needs cluster
     version 3, like `leases` in LoadRowsRequest.
     """
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        json: builtins.bytes = ...,
-        raw: builtins.bytes = ...,
-        version: builtins.int = ...,
-        lives_ms: builtins.int | None = ...,
-        lease: builtins.int | None = ...,
+        key: _builtins.str = ...,
+        json: _builtins.bytes = ...,
+        raw: _builtins.bytes = ...,
+        version: _builtins.int = ...,
+        lives_ms: _builtins.int | None = ...,
+        lease: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_lives_ms", b"_lives_ms", "json", b"json", "lease", b"lease", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_lives_ms", b"_lives_ms", "json", b"json", "key", b"key", "lease", b"lease", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value", "version", b"version"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_lives_ms", b"_lives_ms"]) -> typing.Literal["lives_ms"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["value", b"value"]) -> typing.Literal["json", "raw"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_lives_ms", b"_lives_ms", "json", b"json", "lease", b"lease", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_lives_ms", b"_lives_ms", "json", b"json", "key", b"key", "lease", b"lease", "lives_ms", b"lives_ms", "raw", b"raw", "value", b"value", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__lives_ms: _TypeAlias = _typing.Literal["lives_ms"]  # noqa: Y015
+    _WhichOneofArgType__lives_ms: _TypeAlias = _typing.Literal["_lives_ms", b"_lives_ms"]  # noqa: Y015
+    _WhichOneofReturnType_value: _TypeAlias = _typing.Literal["json", "raw"]  # noqa: Y015
+    _WhichOneofArgType_value: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lives_ms) -> _WhichOneofReturnType__lives_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_value) -> _WhichOneofReturnType_value | None: ...
 
-global___LoadedRow = LoadedRow
+Global___LoadedRow: _TypeAlias = LoadedRow  # noqa: Y015
 
-@typing.final
-class LoadRowsResponse(google.protobuf.message.Message):
+@_typing.final
+class LoadRowsResponse(_message.Message):
     """The rows are stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadRowsResponse = LoadRowsResponse
+Global___LoadRowsResponse: _TypeAlias = LoadRowsResponse  # noqa: Y015
 
-@typing.final
-class LoadRequestIdsRequest(google.protobuf.message.Message):
+@_typing.final
+class LoadRequestIdsRequest(_message.Message):
     """A batch of request ids for one slice."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    SLICE_FIELD_NUMBER: builtins.int
-    NUMBER_FIELD_NUMBER: builtins.int
-    IDS_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    SLICE_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    IDS_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    slice: builtins.int
+    slice: _builtins.int
     """The slice, from 0."""
-    number: builtins.int
+    number: _builtins.int
     """The batch's sequence number, which continues the numbering of the slice's LoadRows batches."""
-    @property
-    def ids(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedRequestId]:
+    @_builtins.property
+    def ids(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedRequestId]:
         """The request ids. An empty list stores nothing and does not count as a batch; use it to check
         that the node supports the call.
         """
@@ -2591,1197 +2977,1365 @@ class LoadRequestIdsRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        slice: builtins.int = ...,
-        number: builtins.int = ...,
-        ids: collections.abc.Iterable[global___LoadedRequestId] | None = ...,
+        run: _builtins.int = ...,
+        slice: _builtins.int = ...,
+        number: _builtins.int = ...,
+        ids: _abc.Iterable[Global___LoadedRequestId] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["ids", b"ids", "number", b"number", "run", b"run", "slice", b"slice"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "number", b"number", "run", b"run", "slice", b"slice"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadRequestIdsRequest = LoadRequestIdsRequest
+Global___LoadRequestIdsRequest: _TypeAlias = LoadRequestIdsRequest  # noqa: Y015
 
-@typing.final
-class LoadedRequestId(google.protobuf.message.Message):
+@_typing.final
+class LoadedRequestId(_message.Message):
     """A request id from a backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    RESULT_FIELD_NUMBER: builtins.int
-    LIVES_MS_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
+    LIVES_MS_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The id that the client chose."""
-    result: builtins.bytes
+    result: _builtins.bytes
     """The recorded result of the write, in the storage format of the backup."""
-    lives_ms: builtins.int
+    lives_ms: _builtins.int
     """Milliseconds until the id expires; at least 1."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        result: builtins.bytes = ...,
-        lives_ms: builtins.int = ...,
+        id: _builtins.str = ...,
+        result: _builtins.bytes = ...,
+        lives_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "lives_ms", b"lives_ms", "result", b"result"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "lives_ms", b"lives_ms", "result", b"result"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadedRequestId = LoadedRequestId
+Global___LoadedRequestId: _TypeAlias = LoadedRequestId  # noqa: Y015
 
-@typing.final
-class LoadRequestIdsResponse(google.protobuf.message.Message):
+@_typing.final
+class LoadRequestIdsResponse(_message.Message):
     """The request ids are stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadRequestIdsResponse = LoadRequestIdsResponse
+Global___LoadRequestIdsResponse: _TypeAlias = LoadRequestIdsResponse  # noqa: Y015
 
-@typing.final
-class EndRestoreRequest(google.protobuf.message.Message):
+@_typing.final
+class EndRestoreRequest(_message.Message):
     """Finishes or aborts a restore."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    LAST_VERSION_FIELD_NUMBER: builtins.int
-    GIVE_UP_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    LAST_VERSION_FIELD_NUMBER: _builtins.int
+    GIVE_UP_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    last_version: builtins.int
+    last_version: _builtins.int
     """The newest version of the backup. Later writes get larger versions, derived from the time of
     the restore.
     """
-    give_up: builtins.bool
+    give_up: _builtins.bool
     """Abort the restore: discard the restored rows and leave the cluster empty."""
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        last_version: builtins.int = ...,
-        give_up: builtins.bool = ...,
+        run: _builtins.int = ...,
+        last_version: _builtins.int = ...,
+        give_up: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["give_up", b"give_up", "last_version", b"last_version", "run", b"run"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["give_up", b"give_up", "last_version", b"last_version", "run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EndRestoreRequest = EndRestoreRequest
+Global___EndRestoreRequest: _TypeAlias = EndRestoreRequest  # noqa: Y015
 
-@typing.final
-class EndRestoreResponse(google.protobuf.message.Message):
+@_typing.final
+class EndRestoreResponse(_message.Message):
     """The cluster serves requests again."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EndRestoreResponse = EndRestoreResponse
+Global___EndRestoreResponse: _TypeAlias = EndRestoreResponse  # noqa: Y015
 
-@typing.final
-class RestoreMetadataRequest(google.protobuf.message.Message):
+@_typing.final
+class RestoreMetadataRequest(_message.Message):
     """The parts of a backup to restore other than keys. Absent parts are left unchanged."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ACCESS_FIELD_NUMBER: builtins.int
-    SCHEDULE_FIELD_NUMBER: builtins.int
-    END_FIELD_NUMBER: builtins.int
-    VALIDATE_ONLY_FIELD_NUMBER: builtins.int
-    REVOCATIONS_FIELD_NUMBER: builtins.int
-    access: builtins.str
+    ACCESS_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    VALIDATE_ONLY_FIELD_NUMBER: _builtins.int
+    REVOCATIONS_FIELD_NUMBER: _builtins.int
+    access: _builtins.str
     """Roles, users and tokens, as in BeginBackupResponse. They replace those of the cluster."""
-    validate_only: builtins.bool
+    validate_only: _builtins.bool
     """Only check `access` and the nodes' backup target, and change nothing."""
-    @property
-    def schedule(self) -> global___BackupSchedule:
+    @_builtins.property
+    def schedule(self) -> Global___BackupSchedule:
         """The backup schedule."""
 
-    @property
-    def end(self) -> global___EndRestoreRequest:
+    @_builtins.property
+    def end(self) -> Global___EndRestoreRequest:
         """The restore to finish afterwards. Use this field instead of EndRestore, because the restored
         users may not include the client.
         """
 
-    @property
-    def revocations(self) -> global___BackupRevocations:
+    @_builtins.property
+    def revocations(self) -> Global___BackupRevocations:
         """The credentials that must not become valid. If absent, `access` is restored as it is."""
 
     def __init__(
         self,
         *,
-        access: builtins.str | None = ...,
-        schedule: global___BackupSchedule | None = ...,
-        end: global___EndRestoreRequest | None = ...,
-        validate_only: builtins.bool = ...,
-        revocations: global___BackupRevocations | None = ...,
+        access: _builtins.str | None = ...,
+        schedule: Global___BackupSchedule | None = ...,
+        end: Global___EndRestoreRequest | None = ...,
+        validate_only: _builtins.bool = ...,
+        revocations: Global___BackupRevocations | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "revocations", b"revocations", "schedule", b"schedule"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "revocations", b"revocations", "schedule", b"schedule", "validate_only", b"validate_only"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_access", b"_access"]) -> typing.Literal["access"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "revocations", b"revocations", "schedule", b"schedule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_access", b"_access", "access", b"access", "end", b"end", "revocations", b"revocations", "schedule", b"schedule", "validate_only", b"validate_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__access: _TypeAlias = _typing.Literal["access"]  # noqa: Y015
+    _WhichOneofArgType__access: _TypeAlias = _typing.Literal["_access", b"_access"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__access) -> _WhichOneofReturnType__access | None: ...
 
-global___RestoreMetadataRequest = RestoreMetadataRequest
+Global___RestoreMetadataRequest: _TypeAlias = RestoreMetadataRequest  # noqa: Y015
 
-@typing.final
-class BackupRevocations(google.protobuf.message.Message):
+@_typing.final
+class BackupRevocations(_message.Message):
     """Identifies the credentials that a backed-up cluster has revoked or disabled."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ACCESS_FIELD_NUMBER: builtins.int
-    CLUSTER_FIELD_NUMBER: builtins.int
-    LIVE_FIELD_NUMBER: builtins.int
-    access: builtins.str
+    ACCESS_FIELD_NUMBER: _builtins.int
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    LIVE_FIELD_NUMBER: _builtins.int
+    access: _builtins.str
     """The newest known roles, users and tokens of that cluster, as in BeginBackupResponse."""
-    cluster: builtins.str
+    cluster: _builtins.str
     """That cluster's id."""
-    live: builtins.bool
+    live: _builtins.bool
     """True if the keys are restored with ordinary writes. The revocations then apply only if the users
     of the receiving cluster have never been changed.
     """
     def __init__(
         self,
         *,
-        access: builtins.str = ...,
-        cluster: builtins.str = ...,
-        live: builtins.bool = ...,
+        access: _builtins.str = ...,
+        cluster: _builtins.str = ...,
+        live: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["access", b"access", "cluster", b"cluster", "live", b"live"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "cluster", b"cluster", "live", b"live"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BackupRevocations = BackupRevocations
+Global___BackupRevocations: _TypeAlias = BackupRevocations  # noqa: Y015
 
-@typing.final
-class RestoreMetadataResponse(google.protobuf.message.Message):
+@_typing.final
+class RestoreMetadataResponse(_message.Message):
     """The requested parts are restored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PENDING_FIELD_NUMBER: builtins.int
-    SUPPORTS_REVOCATIONS_FIELD_NUMBER: builtins.int
-    supports_revocations: builtins.bool
+    PENDING_FIELD_NUMBER: _builtins.int
+    SUPPORTS_REVOCATIONS_FIELD_NUMBER: _builtins.int
+    supports_revocations: _builtins.bool
     """True if the node supports `revocations`, which releases before 0.8.0 ignore."""
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that have not confirmed the restored users, including nodes that are down."""
 
     def __init__(
         self,
         *,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
-        supports_revocations: builtins.bool = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
+        supports_revocations: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending", "supports_revocations", b"supports_revocations"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending", "supports_revocations", b"supports_revocations"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreMetadataResponse = RestoreMetadataResponse
+Global___RestoreMetadataResponse: _TypeAlias = RestoreMetadataResponse  # noqa: Y015
 
-@typing.final
-class ListSlowRequest(google.protobuf.message.Message):
+@_typing.final
+class ListSlowRequest(_message.Message):
     """Requests the slowest recent calls."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListSlowRequest = ListSlowRequest
+Global___ListSlowRequest: _TypeAlias = ListSlowRequest  # noqa: Y015
 
-@typing.final
-class ListSlowResponse(google.protobuf.message.Message):
+@_typing.final
+class ListSlowResponse(_message.Message):
     """The slowest calls."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    CALLS_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The id of the responding node."""
-    @property
-    def calls(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SlowCall]:
+    @_builtins.property
+    def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlowCall]:
         """Up to 64 calls, slowest first."""
 
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        calls: collections.abc.Iterable[global___SlowCall] | None = ...,
+        node: _builtins.str = ...,
+        calls: _abc.Iterable[Global___SlowCall] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["calls", b"calls", "node", b"node"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListSlowResponse = ListSlowResponse
+Global___ListSlowResponse: _TypeAlias = ListSlowResponse  # noqa: Y015
 
-@typing.final
-class SlowCall(google.protobuf.message.Message):
+@_typing.final
+class SlowCall(_message.Message):
     """A slow call."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OP_FIELD_NUMBER: builtins.int
-    KEY_FIELD_NUMBER: builtins.int
-    MORE_KEYS_FIELD_NUMBER: builtins.int
-    BEGAN_MS_FIELD_NUMBER: builtins.int
-    SECONDS_FIELD_NUMBER: builtins.int
-    STAGES_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    USER_FIELD_NUMBER: builtins.int
-    op: builtins.str
+    OP_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    MORE_KEYS_FIELD_NUMBER: _builtins.int
+    BEGAN_MS_FIELD_NUMBER: _builtins.int
+    SECONDS_FIELD_NUMBER: _builtins.int
+    STAGES_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    op: _builtins.str
     """The operation's name as used in metrics, such as put, get or batch_put."""
-    key: builtins.str
+    key: _builtins.str
     """The call's first key, or the prefix or start key of a range. Truncated with "…" after 120
     bytes.
     """
-    more_keys: builtins.int
+    more_keys: _builtins.int
     """The number of other keys in the call."""
-    began_ms: builtins.int
+    began_ms: _builtins.int
     """The call's start time, in milliseconds since the Unix epoch."""
-    seconds: builtins.float
+    seconds: _builtins.float
     """The call's duration on this node, in seconds."""
-    reason: builtins.str
+    reason: _builtins.str
     """The error reason. Empty if the call succeeded."""
-    user: builtins.str
+    user: _builtins.str
     """The authenticated user. Empty if the call had none."""
-    @property
-    def stages(self) -> global___WriteStages:
+    @_builtins.property
+    def stages(self) -> Global___WriteStages:
         """The latency breakdown of a write. Absent for reads, and for writes whose outcome is unknown."""
 
     def __init__(
         self,
         *,
-        op: builtins.str = ...,
-        key: builtins.str = ...,
-        more_keys: builtins.int = ...,
-        began_ms: builtins.int = ...,
-        seconds: builtins.float = ...,
-        stages: global___WriteStages | None = ...,
-        reason: builtins.str = ...,
-        user: builtins.str = ...,
+        op: _builtins.str = ...,
+        key: _builtins.str = ...,
+        more_keys: _builtins.int = ...,
+        began_ms: _builtins.int = ...,
+        seconds: _builtins.float = ...,
+        stages: Global___WriteStages | None = ...,
+        reason: _builtins.str = ...,
+        user: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["stages", b"stages"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["began_ms", b"began_ms", "key", b"key", "more_keys", b"more_keys", "op", b"op", "reason", b"reason", "seconds", b"seconds", "stages", b"stages", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stages", b"stages"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["began_ms", b"began_ms", "key", b"key", "more_keys", b"more_keys", "op", b"op", "reason", b"reason", "seconds", b"seconds", "stages", b"stages", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SlowCall = SlowCall
+Global___SlowCall: _TypeAlias = SlowCall  # noqa: Y015
 
-@typing.final
-class WriteStages(google.protobuf.message.Message):
+@_typing.final
+class WriteStages(_message.Message):
     """The latency breakdown of a write. Each stage is measured from the end of the previous one."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    QUEUE_SECONDS_FIELD_NUMBER: builtins.int
-    LOG_SECONDS_FIELD_NUMBER: builtins.int
-    MAJORITY_SECONDS_FIELD_NUMBER: builtins.int
-    APPLY_SECONDS_FIELD_NUMBER: builtins.int
-    queue_seconds: builtins.float
+    QUEUE_SECONDS_FIELD_NUMBER: _builtins.int
+    LOG_SECONDS_FIELD_NUMBER: _builtins.int
+    MAJORITY_SECONDS_FIELD_NUMBER: _builtins.int
+    APPLY_SECONDS_FIELD_NUMBER: _builtins.int
+    queue_seconds: _builtins.float
     """Seconds until the shard's leader appended the write to its log."""
-    log_seconds: builtins.float
+    log_seconds: _builtins.float
     """Seconds until the write was on the leader's disk."""
-    majority_seconds: builtins.float
+    majority_seconds: _builtins.float
     """Seconds until the write was on disk on a quorum of replicas."""
-    apply_seconds: builtins.float
+    apply_seconds: _builtins.float
     """Seconds until the leader had applied the write."""
     def __init__(
         self,
         *,
-        queue_seconds: builtins.float = ...,
-        log_seconds: builtins.float = ...,
-        majority_seconds: builtins.float = ...,
-        apply_seconds: builtins.float = ...,
+        queue_seconds: _builtins.float = ...,
+        log_seconds: _builtins.float = ...,
+        majority_seconds: _builtins.float = ...,
+        apply_seconds: _builtins.float = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["apply_seconds", b"apply_seconds", "log_seconds", b"log_seconds", "majority_seconds", b"majority_seconds", "queue_seconds", b"queue_seconds"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apply_seconds", b"apply_seconds", "log_seconds", b"log_seconds", "majority_seconds", b"majority_seconds", "queue_seconds", b"queue_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WriteStages = WriteStages
+Global___WriteStages: _TypeAlias = WriteStages  # noqa: Y015
 
-@typing.final
-class EchoRequest(google.protobuf.message.Message):
+@_typing.final
+class EchoRequest(_message.Message):
     """A payload to echo."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAYLOAD_FIELD_NUMBER: builtins.int
-    payload: builtins.bytes
+    PAYLOAD_FIELD_NUMBER: _builtins.int
+    payload: _builtins.bytes
     """Arbitrary bytes."""
     def __init__(
         self,
         *,
-        payload: builtins.bytes = ...,
+        payload: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["payload", b"payload"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["payload", b"payload"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EchoRequest = EchoRequest
+Global___EchoRequest: _TypeAlias = EchoRequest  # noqa: Y015
 
-@typing.final
-class EchoResponse(google.protobuf.message.Message):
+@_typing.final
+class EchoResponse(_message.Message):
     """The echoed payload."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PAYLOAD_FIELD_NUMBER: builtins.int
-    payload: builtins.bytes
+    PAYLOAD_FIELD_NUMBER: _builtins.int
+    payload: _builtins.bytes
     """The same bytes."""
     def __init__(
         self,
         *,
-        payload: builtins.bytes = ...,
+        payload: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["payload", b"payload"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["payload", b"payload"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EchoResponse = EchoResponse
+Global___EchoResponse: _TypeAlias = EchoResponse  # noqa: Y015
 
-@typing.final
-class EchoStreamRequest(google.protobuf.message.Message):
+@_typing.final
+class EchoStreamRequest(_message.Message):
     """A payload to echo, with an id."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    PAYLOAD_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    PAYLOAD_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """An id chosen by the client."""
-    payload: builtins.bytes
+    payload: _builtins.bytes
     """Arbitrary bytes."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        payload: builtins.bytes = ...,
+        id: _builtins.int = ...,
+        payload: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "payload", b"payload"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "payload", b"payload"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EchoStreamRequest = EchoStreamRequest
+Global___EchoStreamRequest: _TypeAlias = EchoStreamRequest  # noqa: Y015
 
-@typing.final
-class EchoStreamResponse(google.protobuf.message.Message):
+@_typing.final
+class EchoStreamResponse(_message.Message):
     """The echoed payload, with its id."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    PAYLOAD_FIELD_NUMBER: builtins.int
-    id: builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    PAYLOAD_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
     """The same id."""
-    payload: builtins.bytes
+    payload: _builtins.bytes
     """The same bytes."""
     def __init__(
         self,
         *,
-        id: builtins.int = ...,
-        payload: builtins.bytes = ...,
+        id: _builtins.int = ...,
+        payload: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "payload", b"payload"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "payload", b"payload"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EchoStreamResponse = EchoStreamResponse
+Global___EchoStreamResponse: _TypeAlias = EchoStreamResponse  # noqa: Y015
 
-@typing.final
-class WhoAmIRequest(google.protobuf.message.Message):
+@_typing.final
+class WhoAmIRequest(_message.Message):
     """Requests the client's identity."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WhoAmIRequest = WhoAmIRequest
+Global___WhoAmIRequest: _TypeAlias = WhoAmIRequest  # noqa: Y015
 
-@typing.final
-class WhoAmIResponse(google.protobuf.message.Message):
+@_typing.final
+class WhoAmIResponse(_message.Message):
     """The client's identity and permissions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    CREDENTIAL_FIELD_NUMBER: builtins.int
-    READ_FIELD_NUMBER: builtins.int
-    WRITE_FIELD_NUMBER: builtins.int
-    OBSERVE_FIELD_NUMBER: builtins.int
-    ADMIN_FIELD_NUMBER: builtins.int
-    ENDS_MS_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    CREDENTIAL_FIELD_NUMBER: _builtins.int
+    READ_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    OBSERVE_FIELD_NUMBER: _builtins.int
+    ADMIN_FIELD_NUMBER: _builtins.int
+    ENDS_MS_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user's name: "anonymous" without a credential, and "operator" with the cluster secret.
     Empty if the node does not require authentication.
     """
-    credential: builtins.str
+    credential: _builtins.str
     """Identifies the client's credential: a token id, or a name from a certificate."""
-    observe: builtins.bool
+    observe: _builtins.bool
     """Whether the client may view node status and metrics."""
-    admin: builtins.bool
+    admin: _builtins.bool
     """Whether the client has all permissions."""
-    ends_ms: builtins.int
+    ends_ms: _builtins.int
     """When the credential expires, in milliseconds since the Unix epoch. 0 if it never expires."""
-    @property
-    def read(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def read(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The key prefixes that the client may read."""
 
-    @property
-    def write(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def write(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The key prefixes that the client may write."""
 
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        credential: builtins.str = ...,
-        read: collections.abc.Iterable[builtins.str] | None = ...,
-        write: collections.abc.Iterable[builtins.str] | None = ...,
-        observe: builtins.bool = ...,
-        admin: builtins.bool = ...,
-        ends_ms: builtins.int = ...,
+        user: _builtins.str = ...,
+        credential: _builtins.str = ...,
+        read: _abc.Iterable[_builtins.str] | None = ...,
+        write: _abc.Iterable[_builtins.str] | None = ...,
+        observe: _builtins.bool = ...,
+        admin: _builtins.bool = ...,
+        ends_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["admin", b"admin", "credential", b"credential", "ends_ms", b"ends_ms", "observe", b"observe", "read", b"read", "user", b"user", "write", b"write"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin", b"admin", "credential", b"credential", "ends_ms", b"ends_ms", "observe", b"observe", "read", b"read", "user", b"user", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___WhoAmIResponse = WhoAmIResponse
+Global___WhoAmIResponse: _TypeAlias = WhoAmIResponse  # noqa: Y015
 
-@typing.final
-class GetAccessRequest(google.protobuf.message.Message):
+@_typing.final
+class GetAccessRequest(_message.Message):
     """Requests all roles, users and tokens."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetAccessRequest = GetAccessRequest
+Global___GetAccessRequest: _TypeAlias = GetAccessRequest  # noqa: Y015
 
-@typing.final
-class GetAccessResponse(google.protobuf.message.Message):
+@_typing.final
+class GetAccessResponse(_message.Message):
     """Roles, users and tokens."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROLES_FIELD_NUMBER: builtins.int
-    USERS_FIELD_NUMBER: builtins.int
-    TOKENS_FIELD_NUMBER: builtins.int
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Role]:
+    ROLES_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    TOKENS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedCompositeFieldContainer[Global___Role]:
         """The roles, ordered by name. The built-in roles (admin, observer and reader) are omitted."""
 
-    @property
-    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___User]:
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___User]:
         """The users, ordered by name."""
 
-    @property
-    def tokens(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Token]:
+    @_builtins.property
+    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___Token]:
         """The tokens, ordered by user."""
 
     def __init__(
         self,
         *,
-        roles: collections.abc.Iterable[global___Role] | None = ...,
-        users: collections.abc.Iterable[global___User] | None = ...,
-        tokens: collections.abc.Iterable[global___Token] | None = ...,
+        roles: _abc.Iterable[Global___Role] | None = ...,
+        users: _abc.Iterable[Global___User] | None = ...,
+        tokens: _abc.Iterable[Global___Token] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["roles", b"roles", "tokens", b"tokens", "users", b"users"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["roles", b"roles", "tokens", b"tokens", "users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetAccessResponse = GetAccessResponse
+Global___GetAccessResponse: _TypeAlias = GetAccessResponse  # noqa: Y015
 
-@typing.final
-class Change(google.protobuf.message.Message):
+@_typing.final
+class Change(_message.Message):
     """The last modification of a role, user or token."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    BY_FIELD_NUMBER: builtins.int
-    AT_MS_FIELD_NUMBER: builtins.int
-    by: builtins.str
+    BY_FIELD_NUMBER: _builtins.int
+    AT_MS_FIELD_NUMBER: _builtins.int
+    by: _builtins.str
     """The user who made the change."""
-    at_ms: builtins.int
+    at_ms: _builtins.int
     """The time of the change, in milliseconds since the Unix epoch. Every change of a user or role
     increases it, so it is also the entry's revision.
     """
     def __init__(
         self,
         *,
-        by: builtins.str = ...,
-        at_ms: builtins.int = ...,
+        by: _builtins.str = ...,
+        at_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["at_ms", b"at_ms", "by", b"by"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ms", b"at_ms", "by", b"by"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Change = Change
+Global___Change: _TypeAlias = Change  # noqa: Y015
 
-@typing.final
-class Role(google.protobuf.message.Message):
+@_typing.final
+class Role(_message.Message):
     """A named set of permissions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    READ_FIELD_NUMBER: builtins.int
-    WRITE_FIELD_NUMBER: builtins.int
-    OBSERVE_FIELD_NUMBER: builtins.int
-    CHANGED_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    READ_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    OBSERVE_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The role's name."""
-    observe: builtins.bool
+    observe: _builtins.bool
     """Whether the role may view node status and metrics."""
-    @property
-    def read(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def read(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The key prefixes that the role may read. The empty prefix matches all keys."""
 
-    @property
-    def write(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def write(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The key prefixes that the role may write."""
 
-    @property
-    def changed(self) -> global___Change:
+    @_builtins.property
+    def changed(self) -> Global___Change:
         """The latest change."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        read: collections.abc.Iterable[builtins.str] | None = ...,
-        write: collections.abc.Iterable[builtins.str] | None = ...,
-        observe: builtins.bool = ...,
-        changed: global___Change | None = ...,
+        name: _builtins.str = ...,
+        read: _abc.Iterable[_builtins.str] | None = ...,
+        write: _abc.Iterable[_builtins.str] | None = ...,
+        observe: _builtins.bool = ...,
+        changed: Global___Change | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["changed", b"changed"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["changed", b"changed", "name", b"name", "observe", b"observe", "read", b"read", "write", b"write"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "name", b"name", "observe", b"observe", "read", b"read", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Role = Role
+Global___Role: _TypeAlias = Role  # noqa: Y015
 
-@typing.final
-class User(google.protobuf.message.Message):
+@_typing.final
+class User(_message.Message):
     """A user."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ROLES_FIELD_NUMBER: builtins.int
-    DISABLED_FIELD_NUMBER: builtins.int
-    CERTIFICATES_FIELD_NUMBER: builtins.int
-    RATE_FIELD_NUMBER: builtins.int
-    IN_FLIGHT_FIELD_NUMBER: builtins.int
-    CHANGED_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    DISABLED_FIELD_NUMBER: _builtins.int
+    CERTIFICATES_FIELD_NUMBER: _builtins.int
+    RATE_FIELD_NUMBER: _builtins.int
+    IN_FLIGHT_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The user's name."""
-    disabled: builtins.bool
+    disabled: _builtins.bool
     """Whether the user's credentials are rejected."""
-    rate: builtins.int
+    rate: _builtins.int
     """The maximum number of calls per second on each node. 0 means no limit."""
-    in_flight: builtins.int
+    in_flight: _builtins.int
     """The maximum number of concurrent calls on each node. 0 means no limit."""
-    @property
-    def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names of the user's roles."""
 
-    @property
-    def certificates(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def certificates(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The certificate names that authenticate as this user. Each is a full name with its type, for
         example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name, and needs cluster version 5.
         """
 
-    @property
-    def changed(self) -> global___Change:
+    @_builtins.property
+    def changed(self) -> Global___Change:
         """The latest change."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        roles: collections.abc.Iterable[builtins.str] | None = ...,
-        disabled: builtins.bool = ...,
-        certificates: collections.abc.Iterable[builtins.str] | None = ...,
-        rate: builtins.int = ...,
-        in_flight: builtins.int = ...,
-        changed: global___Change | None = ...,
+        name: _builtins.str = ...,
+        roles: _abc.Iterable[_builtins.str] | None = ...,
+        disabled: _builtins.bool = ...,
+        certificates: _abc.Iterable[_builtins.str] | None = ...,
+        rate: _builtins.int = ...,
+        in_flight: _builtins.int = ...,
+        changed: Global___Change | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["changed", b"changed"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["certificates", b"certificates", "changed", b"changed", "disabled", b"disabled", "in_flight", b"in_flight", "name", b"name", "rate", b"rate", "roles", b"roles"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificates", b"certificates", "changed", b"changed", "disabled", b"disabled", "in_flight", b"in_flight", "name", b"name", "rate", b"rate", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___User = User
+Global___User: _TypeAlias = User  # noqa: Y015
 
-@typing.final
-class Token(google.protobuf.message.Message):
+@_typing.final
+class Token(_message.Message):
     """An access token's metadata, without its secret."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    USER_FIELD_NUMBER: builtins.int
-    ENDS_MS_FIELD_NUMBER: builtins.int
-    CHANGED_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    ENDS_MS_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """A prefix of the token's hash, used to revoke the token."""
-    user: builtins.str
+    user: _builtins.str
     """The user who owns the token."""
-    ends_ms: builtins.int
+    ends_ms: _builtins.int
     """When the token expires, in milliseconds since the Unix epoch. 0 if it never expires."""
-    @property
-    def changed(self) -> global___Change:
+    @_builtins.property
+    def changed(self) -> Global___Change:
         """When it was added, and by whom."""
 
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        user: builtins.str = ...,
-        ends_ms: builtins.int = ...,
-        changed: global___Change | None = ...,
+        id: _builtins.str = ...,
+        user: _builtins.str = ...,
+        ends_ms: _builtins.int = ...,
+        changed: Global___Change | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["changed", b"changed"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["changed", b"changed", "ends_ms", b"ends_ms", "id", b"id", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "ends_ms", b"ends_ms", "id", b"id", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Token = Token
+Global___Token: _TypeAlias = Token  # noqa: Y015
 
-@typing.final
-class SetRoleRequest(google.protobuf.message.Message):
+@_typing.final
+class SetRoleRequest(_message.Message):
     """A role and its complete set of permissions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    READ_FIELD_NUMBER: builtins.int
-    WRITE_FIELD_NUMBER: builtins.int
-    OBSERVE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    READ_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    OBSERVE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The role's name: 1 to 64 characters from `A-Z a-z 0-9 . _ @ -`."""
-    observe: builtins.bool
+    observe: _builtins.bool
     """See Role."""
-    @property
-    def read(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def read(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """See Role."""
 
-    @property
-    def write(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def write(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """See Role."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        read: collections.abc.Iterable[builtins.str] | None = ...,
-        write: collections.abc.Iterable[builtins.str] | None = ...,
-        observe: builtins.bool = ...,
+        name: _builtins.str = ...,
+        read: _abc.Iterable[_builtins.str] | None = ...,
+        write: _abc.Iterable[_builtins.str] | None = ...,
+        observe: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "observe", b"observe", "read", b"read", "write", b"write"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "observe", b"observe", "read", b"read", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetRoleRequest = SetRoleRequest
+Global___SetRoleRequest: _TypeAlias = SetRoleRequest  # noqa: Y015
 
-@typing.final
-class SetRoleResponse(google.protobuf.message.Message):
+@_typing.final
+class SetRoleResponse(_message.Message):
     """The role has been stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PENDING_FIELD_NUMBER: builtins.int
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    PENDING_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetRoleResponse = SetRoleResponse
+Global___SetRoleResponse: _TypeAlias = SetRoleResponse  # noqa: Y015
 
-@typing.final
-class DeleteRoleRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteRoleRequest(_message.Message):
     """Identifies a role to delete."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The role's name."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRoleRequest = DeleteRoleRequest
+Global___DeleteRoleRequest: _TypeAlias = DeleteRoleRequest  # noqa: Y015
 
-@typing.final
-class DeleteRoleResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteRoleResponse(_message.Message):
     """The role no longer exists."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELETED_FIELD_NUMBER: builtins.int
-    PENDING_FIELD_NUMBER: builtins.int
-    deleted: builtins.bool
+    DELETED_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
     """Whether the role existed."""
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        deleted: builtins.bool = ...,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        deleted: _builtins.bool = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteRoleResponse = DeleteRoleResponse
+Global___DeleteRoleResponse: _TypeAlias = DeleteRoleResponse  # noqa: Y015
 
-@typing.final
-class Names(google.protobuf.message.Message):
+@_typing.final
+class Names(_message.Message):
     """A list of names, wrapped so that an empty list differs from an absent field."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAMES_FIELD_NUMBER: builtins.int
-    @property
-    def names(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    NAMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The names."""
 
     def __init__(
         self,
         *,
-        names: collections.abc.Iterable[builtins.str] | None = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["names", b"names"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___Names = Names
+Global___Names: _TypeAlias = Names  # noqa: Y015
 
-@typing.final
-class SetUserRequest(google.protobuf.message.Message):
+@_typing.final
+class SetUserRequest(_message.Message):
     """Creates or updates a user. Absent fields are left unchanged."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    ROLES_FIELD_NUMBER: builtins.int
-    DISABLED_FIELD_NUMBER: builtins.int
-    CERTIFICATES_FIELD_NUMBER: builtins.int
-    NEW_CERTIFICATES_FIELD_NUMBER: builtins.int
-    RATE_FIELD_NUMBER: builtins.int
-    IN_FLIGHT_FIELD_NUMBER: builtins.int
-    FORCE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    ROLES_FIELD_NUMBER: _builtins.int
+    DISABLED_FIELD_NUMBER: _builtins.int
+    CERTIFICATES_FIELD_NUMBER: _builtins.int
+    NEW_CERTIFICATES_FIELD_NUMBER: _builtins.int
+    RATE_FIELD_NUMBER: _builtins.int
+    IN_FLIGHT_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The user's name: 1 to 255 printable ASCII characters."""
-    disabled: builtins.bool
+    disabled: _builtins.bool
     """See User."""
-    new_certificates: builtins.bool
+    new_certificates: _builtins.bool
     """Reject all of the user's certificates that were issued before now."""
-    rate: builtins.int
+    rate: _builtins.int
     """See User."""
-    in_flight: builtins.int
+    in_flight: _builtins.int
     """See User."""
-    force: builtins.bool
+    force: _builtins.bool
     """Apply the change even if it leaves no user who can manage permissions. Operators who have the
     cluster secret still can.
     """
-    @property
-    def roles(self) -> global___Names:
+    @_builtins.property
+    def roles(self) -> Global___Names:
         """Replaces the user's roles."""
 
-    @property
-    def certificates(self) -> global___Names:
+    @_builtins.property
+    def certificates(self) -> Global___Names:
         """Replaces the user's certificate names; see User."""
 
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        roles: global___Names | None = ...,
-        disabled: builtins.bool | None = ...,
-        certificates: global___Names | None = ...,
-        new_certificates: builtins.bool = ...,
-        rate: builtins.int | None = ...,
-        in_flight: builtins.int | None = ...,
-        force: builtins.bool = ...,
+        name: _builtins.str = ...,
+        roles: Global___Names | None = ...,
+        disabled: _builtins.bool | None = ...,
+        certificates: Global___Names | None = ...,
+        new_certificates: _builtins.bool = ...,
+        rate: _builtins.int | None = ...,
+        in_flight: _builtins.int | None = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_disabled", b"_disabled", "_in_flight", b"_in_flight", "_rate", b"_rate", "certificates", b"certificates", "disabled", b"disabled", "in_flight", b"in_flight", "rate", b"rate", "roles", b"roles"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_disabled", b"_disabled", "_in_flight", b"_in_flight", "_rate", b"_rate", "certificates", b"certificates", "disabled", b"disabled", "force", b"force", "in_flight", b"in_flight", "name", b"name", "new_certificates", b"new_certificates", "rate", b"rate", "roles", b"roles"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_disabled", b"_disabled"]) -> typing.Literal["disabled"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_in_flight", b"_in_flight"]) -> typing.Literal["in_flight"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_rate", b"_rate"]) -> typing.Literal["rate"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_disabled", b"_disabled", "_in_flight", b"_in_flight", "_rate", b"_rate", "certificates", b"certificates", "disabled", b"disabled", "in_flight", b"in_flight", "rate", b"rate", "roles", b"roles"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_disabled", b"_disabled", "_in_flight", b"_in_flight", "_rate", b"_rate", "certificates", b"certificates", "disabled", b"disabled", "force", b"force", "in_flight", b"in_flight", "name", b"name", "new_certificates", b"new_certificates", "rate", b"rate", "roles", b"roles"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__disabled: _TypeAlias = _typing.Literal["disabled"]  # noqa: Y015
+    _WhichOneofArgType__disabled: _TypeAlias = _typing.Literal["_disabled", b"_disabled"]  # noqa: Y015
+    _WhichOneofReturnType__in_flight: _TypeAlias = _typing.Literal["in_flight"]  # noqa: Y015
+    _WhichOneofArgType__in_flight: _TypeAlias = _typing.Literal["_in_flight", b"_in_flight"]  # noqa: Y015
+    _WhichOneofReturnType__rate: _TypeAlias = _typing.Literal["rate"]  # noqa: Y015
+    _WhichOneofArgType__rate: _TypeAlias = _typing.Literal["_rate", b"_rate"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__disabled) -> _WhichOneofReturnType__disabled | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__in_flight) -> _WhichOneofReturnType__in_flight | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__rate) -> _WhichOneofReturnType__rate | None: ...
 
-global___SetUserRequest = SetUserRequest
+Global___SetUserRequest: _TypeAlias = SetUserRequest  # noqa: Y015
 
-@typing.final
-class SetUserResponse(google.protobuf.message.Message):
+@_typing.final
+class SetUserResponse(_message.Message):
     """The user has been stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PENDING_FIELD_NUMBER: builtins.int
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    PENDING_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetUserResponse = SetUserResponse
+Global___SetUserResponse: _TypeAlias = SetUserResponse  # noqa: Y015
 
-@typing.final
-class DeleteUserRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteUserRequest(_message.Message):
     """Identifies a user to delete."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: builtins.int
-    FORCE_FIELD_NUMBER: builtins.int
-    name: builtins.str
+    NAME_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
     """The user's name."""
-    force: builtins.bool
+    force: _builtins.bool
     """See SetUserRequest."""
     def __init__(
         self,
         *,
-        name: builtins.str = ...,
-        force: builtins.bool = ...,
+        name: _builtins.str = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["force", b"force", "name", b"name"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteUserRequest = DeleteUserRequest
+Global___DeleteUserRequest: _TypeAlias = DeleteUserRequest  # noqa: Y015
 
-@typing.final
-class DeleteUserResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteUserResponse(_message.Message):
     """The user no longer exists."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELETED_FIELD_NUMBER: builtins.int
-    PENDING_FIELD_NUMBER: builtins.int
-    deleted: builtins.bool
+    DELETED_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
     """Whether the user existed."""
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        deleted: builtins.bool = ...,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        deleted: _builtins.bool = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteUserResponse = DeleteUserResponse
+Global___DeleteUserResponse: _TypeAlias = DeleteUserResponse  # noqa: Y015
 
-@typing.final
-class AddTokenRequest(google.protobuf.message.Message):
+@_typing.final
+class AddTokenRequest(_message.Message):
     """A new access token for a user."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    HASH_FIELD_NUMBER: builtins.int
-    TTL_SECONDS_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    HASH_FIELD_NUMBER: _builtins.int
+    TTL_SECONDS_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user."""
-    hash: builtins.bytes
+    hash: _builtins.bytes
     """The SHA-256 hash of the token's text. A token is `kvt_` followed by 32 random bytes in
     base64url (43 characters).
     """
-    ttl_seconds: builtins.int
+    ttl_seconds: _builtins.int
     """Seconds until the token expires. 0 means never."""
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        hash: builtins.bytes = ...,
-        ttl_seconds: builtins.int = ...,
+        user: _builtins.str = ...,
+        hash: _builtins.bytes = ...,
+        ttl_seconds: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["hash", b"hash", "ttl_seconds", b"ttl_seconds", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hash", b"hash", "ttl_seconds", b"ttl_seconds", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddTokenRequest = AddTokenRequest
+Global___AddTokenRequest: _TypeAlias = AddTokenRequest  # noqa: Y015
 
-@typing.final
-class AddTokenResponse(google.protobuf.message.Message):
+@_typing.final
+class AddTokenResponse(_message.Message):
     """The token is valid."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    PENDING_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The token's id, used to revoke it."""
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        id: _builtins.str = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id", "pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AddTokenResponse = AddTokenResponse
+Global___AddTokenResponse: _TypeAlias = AddTokenResponse  # noqa: Y015
 
-@typing.final
-class DeleteTokenRequest(google.protobuf.message.Message):
+@_typing.final
+class DeleteTokenRequest(_message.Message):
     """Identifies a token to revoke."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The token's id, a prefix of the id, or the token itself."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteTokenRequest = DeleteTokenRequest
+Global___DeleteTokenRequest: _TypeAlias = DeleteTokenRequest  # noqa: Y015
 
-@typing.final
-class DeleteTokenResponse(google.protobuf.message.Message):
+@_typing.final
+class DeleteTokenResponse(_message.Message):
     """The token no longer exists."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELETED_FIELD_NUMBER: builtins.int
-    PENDING_FIELD_NUMBER: builtins.int
-    deleted: builtins.bool
+    DELETED_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
     """Whether the token existed."""
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        deleted: builtins.bool = ...,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        deleted: _builtins.bool = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeleteTokenResponse = DeleteTokenResponse
+Global___DeleteTokenResponse: _TypeAlias = DeleteTokenResponse  # noqa: Y015
 
-@typing.final
-class GetClusterHealthRequest(google.protobuf.message.Message):
+@_typing.final
+class GetClusterHealthRequest(_message.Message):
     """Requests the health of all members."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ALL_LINKS_FIELD_NUMBER: builtins.int
-    RECOMMEND_SHARDS_FIELD_NUMBER: builtins.int
-    CHECK_LAG_FIELD_NUMBER: builtins.int
-    all_links: builtins.bool
+    ALL_LINKS_FIELD_NUMBER: _builtins.int
+    RECOMMEND_SHARDS_FIELD_NUMBER: _builtins.int
+    CHECK_LAG_FIELD_NUMBER: _builtins.int
+    all_links: _builtins.bool
     """Whether to return the links of all members. By default, only the responding node's are returned."""
-    recommend_shards: builtins.bool
+    recommend_shards: _builtins.bool
     """Whether to return a recommended shard count, which may need requests to other nodes."""
-    check_lag: builtins.bool
+    check_lag: _builtins.bool
     """Whether to find the voters that lag behind their groups. The node queries every voter, and
     gives each a second to catch up.
     """
     def __init__(
         self,
         *,
-        all_links: builtins.bool = ...,
-        recommend_shards: builtins.bool = ...,
-        check_lag: builtins.bool = ...,
+        all_links: _builtins.bool = ...,
+        recommend_shards: _builtins.bool = ...,
+        check_lag: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["all_links", b"all_links", "check_lag", b"check_lag", "recommend_shards", b"recommend_shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_links", b"all_links", "check_lag", b"check_lag", "recommend_shards", b"recommend_shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetClusterHealthRequest = GetClusterHealthRequest
+Global___GetClusterHealthRequest: _TypeAlias = GetClusterHealthRequest  # noqa: Y015
 
-@typing.final
-class GetClusterHealthResponse(google.protobuf.message.Message):
+@_typing.final
+class GetClusterHealthResponse(_message.Message):
     """The health of all members."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODES_FIELD_NUMBER: builtins.int
-    SPLIT_CANCELLATION_FIELD_NUMBER: builtins.int
-    PENDING_SPLIT_FIELD_NUMBER: builtins.int
-    ETCD_MODE_FIELD_NUMBER: builtins.int
-    SHARDS_FIELD_NUMBER: builtins.int
-    RESHARDING_FIELD_NUMBER: builtins.int
-    RECOMMENDATION_FIELD_NUMBER: builtins.int
-    LAG_CHECKED_FIELD_NUMBER: builtins.int
-    LEADER_ZONES_FIELD_NUMBER: builtins.int
-    split_cancellation: builtins.str
+    NODES_FIELD_NUMBER: _builtins.int
+    SPLIT_CANCELLATION_FIELD_NUMBER: _builtins.int
+    PENDING_SPLIT_FIELD_NUMBER: _builtins.int
+    ETCD_MODE_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    RESHARDING_FIELD_NUMBER: _builtins.int
+    RECOMMENDATION_FIELD_NUMBER: _builtins.int
+    LAG_CHECKED_FIELD_NUMBER: _builtins.int
+    LEADER_ZONES_FIELD_NUMBER: _builtins.int
+    split_cancellation: _builtins.str
     """A human-readable reason why the last split was cancelled. Empty once another split has begun."""
-    etcd_mode: builtins.bool
+    etcd_mode: _builtins.bool
     """Whether the cluster is in etcd mode."""
-    shards: builtins.int
+    shards: _builtins.int
     """The current number of shards. Releases up to 0.4.0 report 0."""
-    lag_checked: builtins.bool
+    lag_checked: _builtins.bool
     """Whether the lag of the voters was checked. False without `check_lag`, and in releases up to
     0.5.0.
     """
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHealth]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeHealth]:
         """The members, ordered by id. Empty until the responding node has joined its cluster."""
 
-    @property
-    def pending_split(self) -> global___PendingSplit:
+    @_builtins.property
+    def pending_split(self) -> Global___PendingSplit:
         """The automatic split that the cluster is heading for. Absent if there is none."""
 
-    @property
-    def resharding(self) -> global___Resharding:
+    @_builtins.property
+    def resharding(self) -> Global___Resharding:
         """The running change of the shard count. Absent if there is none."""
 
-    @property
-    def recommendation(self) -> global___ShardRecommendation:
+    @_builtins.property
+    def recommendation(self) -> Global___ShardRecommendation:
         """A better shard count. Absent without `recommend_shards`, during a resharding, and if the
         observed requests would not gain from another count.
         """
 
-    @property
-    def leader_zones(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def leader_zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The cluster's leader zones, best first."""
 
     def __init__(
         self,
         *,
-        nodes: collections.abc.Iterable[global___NodeHealth] | None = ...,
-        split_cancellation: builtins.str = ...,
-        pending_split: global___PendingSplit | None = ...,
-        etcd_mode: builtins.bool = ...,
-        shards: builtins.int = ...,
-        resharding: global___Resharding | None = ...,
-        recommendation: global___ShardRecommendation | None = ...,
-        lag_checked: builtins.bool = ...,
-        leader_zones: collections.abc.Iterable[builtins.str] | None = ...,
+        nodes: _abc.Iterable[Global___NodeHealth] | None = ...,
+        split_cancellation: _builtins.str = ...,
+        pending_split: Global___PendingSplit | None = ...,
+        etcd_mode: _builtins.bool = ...,
+        shards: _builtins.int = ...,
+        resharding: Global___Resharding | None = ...,
+        recommendation: Global___ShardRecommendation | None = ...,
+        lag_checked: _builtins.bool = ...,
+        leader_zones: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "lag_checked", b"lag_checked", "leader_zones", b"leader_zones", "nodes", b"nodes", "pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding", "shards", b"shards", "split_cancellation", b"split_cancellation"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["etcd_mode", b"etcd_mode", "lag_checked", b"lag_checked", "leader_zones", b"leader_zones", "nodes", b"nodes", "pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding", "shards", b"shards", "split_cancellation", b"split_cancellation"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetClusterHealthResponse = GetClusterHealthResponse
+Global___GetClusterHealthResponse: _TypeAlias = GetClusterHealthResponse  # noqa: Y015
 
-@typing.final
-class Resharding(google.protobuf.message.Message):
+@_typing.final
+class Resharding(_message.Message):
     """A running change of the shard count."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    PHASE_FIELD_NUMBER: builtins.int
-    PROGRESS_FIELD_NUMBER: builtins.int
-    DETAIL_FIELD_NUMBER: builtins.int
-    STALL_CAUSE_FIELD_NUMBER: builtins.int
-    STALLED_SECONDS_FIELD_NUMBER: builtins.int
-    shards: builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    DETAIL_FIELD_NUMBER: _builtins.int
+    STALL_CAUSE_FIELD_NUMBER: _builtins.int
+    STALLED_SECONDS_FIELD_NUMBER: _builtins.int
+    shards: _builtins.int
     """The number of shards after the switch."""
-    phase: builtins.str
+    phase: _builtins.str
     """A human-readable name of the current step, such as "copying". Empty if the node that
     coordinates the resharding did not report it.
     """
-    progress: builtins.float
+    progress: _builtins.float
     """The estimated share of the data that is copied, from 0 to 1. It falls if the copy restarts.
     Absent if there is no estimate.
     """
-    detail: builtins.str
+    detail: _builtins.str
     """A human-readable reason why the resharding last had to retry. Usually empty."""
-    stall_cause: builtins.str
+    stall_cause: _builtins.str
     """A human-readable reason why the resharding makes no progress. Empty unless it is stalled."""
-    stalled_seconds: builtins.int
+    stalled_seconds: _builtins.int
     """For how long the responding node has seen no progress. 0 unless the resharding is stalled."""
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """The key group rule after the switch. Absent if whole keys are hashed."""
 
     def __init__(
         self,
         *,
-        shards: builtins.int = ...,
-        key_groups: global___KeyGroupRule | None = ...,
-        phase: builtins.str = ...,
-        progress: builtins.float | None = ...,
-        detail: builtins.str = ...,
-        stall_cause: builtins.str = ...,
-        stalled_seconds: builtins.int = ...,
+        shards: _builtins.int = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
+        phase: _builtins.str = ...,
+        progress: _builtins.float | None = ...,
+        detail: _builtins.str = ...,
+        stall_cause: _builtins.str = ...,
+        stalled_seconds: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_progress", b"_progress", "key_groups", b"key_groups", "progress", b"progress"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_progress", b"_progress", "detail", b"detail", "key_groups", b"key_groups", "phase", b"phase", "progress", b"progress", "shards", b"shards", "stall_cause", b"stall_cause", "stalled_seconds", b"stalled_seconds"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_progress", b"_progress"]) -> typing.Literal["progress"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_progress", b"_progress", "key_groups", b"key_groups", "progress", b"progress"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_progress", b"_progress", "detail", b"detail", "key_groups", b"key_groups", "phase", b"phase", "progress", b"progress", "shards", b"shards", "stall_cause", b"stall_cause", "stalled_seconds", b"stalled_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__progress: _TypeAlias = _typing.Literal["progress"]  # noqa: Y015
+    _WhichOneofArgType__progress: _TypeAlias = _typing.Literal["_progress", b"_progress"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__progress) -> _WhichOneofReturnType__progress | None: ...
 
-global___Resharding = Resharding
+Global___Resharding: _TypeAlias = Resharding  # noqa: Y015
 
-@typing.final
-class ShardRecommendation(google.protobuf.message.Message):
+@_typing.final
+class ShardRecommendation(_message.Message):
     """The shard count that suits the cluster's nodes and its observed requests."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    shards: builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    shards: _builtins.int
     """The number of shards."""
-    reason: builtins.str
+    reason: _builtins.str
     """A human-readable reason for that number."""
     def __init__(
         self,
         *,
-        shards: builtins.int = ...,
-        reason: builtins.str = ...,
+        shards: _builtins.int = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["reason", b"reason", "shards", b"shards"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reason", b"reason", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ShardRecommendation = ShardRecommendation
+Global___ShardRecommendation: _TypeAlias = ShardRecommendation  # noqa: Y015
 
-@typing.final
-class NodeHealth(google.protobuf.message.Message):
+@_typing.final
+class NodeHealth(_message.Message):
     """The health of one node. The measurements are absent for a node that is down or standalone, and
     below cluster version 4.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    REACHABLE_FIELD_NUMBER: builtins.int
-    CORDONED_FIELD_NUMBER: builtins.int
-    DEGRADATION_FIELD_NUMBER: builtins.int
-    DEGRADATION_TEXT_FIELD_NUMBER: builtins.int
-    SYNC_SECONDS_FIELD_NUMBER: builtins.int
-    APPLY_DELAY_SECONDS_FIELD_NUMBER: builtins.int
-    SCHEDULING_DELAY_SECONDS_FIELD_NUMBER: builtins.int
-    DISK_FULL_FIELD_NUMBER: builtins.int
-    ETCD_URL_FIELD_NUMBER: builtins.int
-    LINKS_FIELD_NUMBER: builtins.int
-    NO_REPLICA_REASON_FIELD_NUMBER: builtins.int
-    LAGGING_SHARDS_FIELD_NUMBER: builtins.int
-    META_LAGGING_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    REACHABLE_FIELD_NUMBER: _builtins.int
+    CORDONED_FIELD_NUMBER: _builtins.int
+    DEGRADATION_FIELD_NUMBER: _builtins.int
+    DEGRADATION_TEXT_FIELD_NUMBER: _builtins.int
+    SYNC_SECONDS_FIELD_NUMBER: _builtins.int
+    APPLY_DELAY_SECONDS_FIELD_NUMBER: _builtins.int
+    SCHEDULING_DELAY_SECONDS_FIELD_NUMBER: _builtins.int
+    DISK_FULL_FIELD_NUMBER: _builtins.int
+    ETCD_URL_FIELD_NUMBER: _builtins.int
+    LINKS_FIELD_NUMBER: _builtins.int
+    NO_REPLICA_REASON_FIELD_NUMBER: _builtins.int
+    LAGGING_SHARDS_FIELD_NUMBER: _builtins.int
+    META_LAGGING_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    reachable: builtins.bool
+    reachable: _builtins.bool
     """Whether the responding node can reach the node."""
-    cordoned: builtins.bool
+    cordoned: _builtins.bool
     """Whether the node is in maintenance mode."""
-    degradation: builtins.str
+    degradation: _builtins.str
     """Why the node is degraded relative to its peers: disk_full, stalling, slow_disk or slow_apply.
     Later releases may add more. Empty if the node is not degraded.
     """
-    degradation_text: builtins.str
+    degradation_text: _builtins.str
     """The same reason as a human-readable clause, such as "its disk is full"."""
-    sync_seconds: builtins.float
+    sync_seconds: _builtins.float
     """The latency of a write-ahead log sync, in seconds."""
-    apply_delay_seconds: builtins.float
+    apply_delay_seconds: _builtins.float
     """How long a committed entry has been waiting to be applied, in seconds."""
-    scheduling_delay_seconds: builtins.float
+    scheduling_delay_seconds: _builtins.float
     """How late the operating system wakes the process, in seconds."""
-    disk_full: builtins.bool
+    disk_full: _builtins.bool
     """Whether the node reports that it has no space for puts."""
-    etcd_url: builtins.str
+    etcd_url: _builtins.str
     """The URL of the node's etcd port. Empty outside etcd mode, and until the node has published it."""
-    no_replica_reason: builtins.str
+    no_replica_reason: _builtins.str
     """A human-readable reason why the node holds no replica of any shard. Empty if it holds one, or
     is draining, leaving or lost.
     """
-    meta_lagging: builtins.bool
+    meta_lagging: _builtins.bool
     """Whether the same is true of the node's voter in the meta group."""
-    @property
-    def links(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PeerLink]:
+    @_builtins.property
+    def links(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerLink]:
         """The node's links to the other members, ordered by peer. For a node other than the responding
         one, empty without all_links, if the node is unreachable, and below cluster version 5.
         """
 
-    @property
-    def lagging_shards(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+    @_builtins.property
+    def lagging_shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The numbers of the shards whose voter on this node lags or does not respond, so that a quorum
         cannot rely on it. Empty without `check_lag`.
         """
@@ -3789,578 +4343,675 @@ class NodeHealth(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        reachable: builtins.bool = ...,
-        cordoned: builtins.bool = ...,
-        degradation: builtins.str = ...,
-        degradation_text: builtins.str = ...,
-        sync_seconds: builtins.float | None = ...,
-        apply_delay_seconds: builtins.float | None = ...,
-        scheduling_delay_seconds: builtins.float | None = ...,
-        disk_full: builtins.bool = ...,
-        etcd_url: builtins.str = ...,
-        links: collections.abc.Iterable[global___PeerLink] | None = ...,
-        no_replica_reason: builtins.str = ...,
-        lagging_shards: collections.abc.Iterable[builtins.int] | None = ...,
-        meta_lagging: builtins.bool = ...,
+        id: _builtins.str = ...,
+        reachable: _builtins.bool = ...,
+        cordoned: _builtins.bool = ...,
+        degradation: _builtins.str = ...,
+        degradation_text: _builtins.str = ...,
+        sync_seconds: _builtins.float | None = ...,
+        apply_delay_seconds: _builtins.float | None = ...,
+        scheduling_delay_seconds: _builtins.float | None = ...,
+        disk_full: _builtins.bool = ...,
+        etcd_url: _builtins.str = ...,
+        links: _abc.Iterable[Global___PeerLink] | None = ...,
+        no_replica_reason: _builtins.str = ...,
+        lagging_shards: _abc.Iterable[_builtins.int] | None = ...,
+        meta_lagging: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "lagging_shards", b"lagging_shards", "links", b"links", "meta_lagging", b"meta_lagging", "no_replica_reason", b"no_replica_reason", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds"]) -> typing.Literal["apply_delay_seconds"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_scheduling_delay_seconds", b"_scheduling_delay_seconds"]) -> typing.Literal["scheduling_delay_seconds"] | None: ...
-    @typing.overload
-    def WhichOneof(self, oneof_group: typing.Literal["_sync_seconds", b"_sync_seconds"]) -> typing.Literal["sync_seconds"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "lagging_shards", b"lagging_shards", "links", b"links", "meta_lagging", b"meta_lagging", "no_replica_reason", b"no_replica_reason", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__apply_delay_seconds: _TypeAlias = _typing.Literal["apply_delay_seconds"]  # noqa: Y015
+    _WhichOneofArgType__apply_delay_seconds: _TypeAlias = _typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__scheduling_delay_seconds: _TypeAlias = _typing.Literal["scheduling_delay_seconds"]  # noqa: Y015
+    _WhichOneofArgType__scheduling_delay_seconds: _TypeAlias = _typing.Literal["_scheduling_delay_seconds", b"_scheduling_delay_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__sync_seconds: _TypeAlias = _typing.Literal["sync_seconds"]  # noqa: Y015
+    _WhichOneofArgType__sync_seconds: _TypeAlias = _typing.Literal["_sync_seconds", b"_sync_seconds"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__apply_delay_seconds) -> _WhichOneofReturnType__apply_delay_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__scheduling_delay_seconds) -> _WhichOneofReturnType__scheduling_delay_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__sync_seconds) -> _WhichOneofReturnType__sync_seconds | None: ...
 
-global___NodeHealth = NodeHealth
+Global___NodeHealth: _TypeAlias = NodeHealth  # noqa: Y015
 
-@typing.final
-class PeerLink(google.protobuf.message.Message):
+@_typing.final
+class PeerLink(_message.Message):
     """The network link from a node to another member, as that node measures it."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PEER_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    ROUND_TRIP_SECONDS_FIELD_NUMBER: builtins.int
-    peer: builtins.str
+    PEER_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    ROUND_TRIP_SECONDS_FIELD_NUMBER: _builtins.int
+    peer: _builtins.str
     """The other member's id."""
-    state: builtins.str
+    state: _builtins.str
     """up, slow, flapping or down. Later releases may add more."""
-    round_trip_seconds: builtins.float
+    round_trip_seconds: _builtins.float
     """The recent round-trip time, in seconds. Absent if the link is down or has not been measured."""
     def __init__(
         self,
         *,
-        peer: builtins.str = ...,
-        state: builtins.str = ...,
-        round_trip_seconds: builtins.float | None = ...,
+        peer: _builtins.str = ...,
+        state: _builtins.str = ...,
+        round_trip_seconds: _builtins.float | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_round_trip_seconds", b"_round_trip_seconds", "round_trip_seconds", b"round_trip_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_round_trip_seconds", b"_round_trip_seconds", "peer", b"peer", "round_trip_seconds", b"round_trip_seconds", "state", b"state"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_round_trip_seconds", b"_round_trip_seconds"]) -> typing.Literal["round_trip_seconds"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_round_trip_seconds", b"_round_trip_seconds", "round_trip_seconds", b"round_trip_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_round_trip_seconds", b"_round_trip_seconds", "peer", b"peer", "round_trip_seconds", b"round_trip_seconds", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__round_trip_seconds: _TypeAlias = _typing.Literal["round_trip_seconds"]  # noqa: Y015
+    _WhichOneofArgType__round_trip_seconds: _TypeAlias = _typing.Literal["_round_trip_seconds", b"_round_trip_seconds"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__round_trip_seconds) -> _WhichOneofReturnType__round_trip_seconds | None: ...
 
-global___PeerLink = PeerLink
+Global___PeerLink: _TypeAlias = PeerLink  # noqa: Y015
 
-@typing.final
-class PredictHistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class PredictHistoryRequest(_message.Message):
     """The keys of a new history policy."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    DELIMITER_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    DELIMITER_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """See EnableHistoryRequest."""
-    pattern: builtins.str
+    pattern: _builtins.str
     """See EnableHistoryRequest."""
-    delimiter: builtins.str
+    delimiter: _builtins.str
     """See EnableHistoryRequest."""
     def __init__(
         self,
         *,
-        prefix: builtins.str | None = ...,
-        pattern: builtins.str = ...,
-        delimiter: builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        pattern: _builtins.str = ...,
+        delimiter: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "delimiter", b"delimiter", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_prefix", b"_prefix", "delimiter", b"delimiter", "pattern", b"pattern", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
 
-global___PredictHistoryRequest = PredictHistoryRequest
+Global___PredictHistoryRequest: _TypeAlias = PredictHistoryRequest  # noqa: Y015
 
-@typing.final
-class PredictHistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class PredictHistoryResponse(_message.Message):
     """The tenants that a new history policy would block. Empty if the policy exists."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    TENANTS_FIELD_NUMBER: builtins.int
-    COUNT_FIELD_NUMBER: builtins.int
-    COMPLETE_FIELD_NUMBER: builtins.int
-    count: builtins.int
+    TENANTS_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
     """The number of tenants."""
-    complete: builtins.bool
+    complete: _builtins.bool
     """False if the time did not suffice to examine every tenant."""
-    @property
-    def tenants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___BlockedTenant]:
+    @_builtins.property
+    def tenants(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlockedTenant]:
         """The first 100 of the tenants."""
 
     def __init__(
         self,
         *,
-        tenants: collections.abc.Iterable[global___BlockedTenant] | None = ...,
-        count: builtins.int = ...,
-        complete: builtins.bool = ...,
+        tenants: _abc.Iterable[Global___BlockedTenant] | None = ...,
+        count: _builtins.int = ...,
+        complete: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["complete", b"complete", "count", b"count", "tenants", b"tenants"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "count", b"count", "tenants", b"tenants"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PredictHistoryResponse = PredictHistoryResponse
+Global___PredictHistoryResponse: _TypeAlias = PredictHistoryResponse  # noqa: Y015
 
-@typing.final
-class BlockedTenant(google.protobuf.message.Message):
+@_typing.final
+class BlockedTenant(_message.Message):
     """A tenant that would be at or above its byte limit."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    PREDICTED_BYTES_FIELD_NUMBER: builtins.int
-    MAX_BYTES_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    PREDICTED_BYTES_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix of the tenant's keys."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The tenant's current bytes."""
-    predicted_bytes: builtins.int
+    predicted_bytes: _builtins.int
     """The tenant's estimated bytes with the history."""
-    max_bytes: builtins.int
+    max_bytes: _builtins.int
     """The tenant's limit."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        bytes: builtins.int = ...,
-        predicted_bytes: builtins.int = ...,
-        max_bytes: builtins.int = ...,
+        prefix: _builtins.str = ...,
+        bytes: _builtins.int = ...,
+        predicted_bytes: _builtins.int = ...,
+        max_bytes: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "max_bytes", b"max_bytes", "predicted_bytes", b"predicted_bytes", "prefix", b"prefix"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "max_bytes", b"max_bytes", "predicted_bytes", b"predicted_bytes", "prefix", b"prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___BlockedTenant = BlockedTenant
+Global___BlockedTenant: _TypeAlias = BlockedTenant  # noqa: Y015
 
-@typing.final
-class CordonNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class CordonNodeRequest(_message.Message):
     """Identifies a node to cordon."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    FORCE_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
-    force: builtins.bool
+    force: _builtins.bool
     """Cordons the node even if stopping it would leave a group without a quorum."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        force: builtins.bool = ...,
+        id: _builtins.str = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["force", b"force", "id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CordonNodeRequest = CordonNodeRequest
+Global___CordonNodeRequest: _TypeAlias = CordonNodeRequest  # noqa: Y015
 
-@typing.final
-class CordonNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class CordonNodeResponse(_message.Message):
     """The node is cordoned, and is transferring its leaderships."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SAFE_TO_STOP_FIELD_NUMBER: builtins.int
-    safe_to_stop: builtins.bool
+    SAFE_TO_STOP_FIELD_NUMBER: _builtins.int
+    safe_to_stop: _builtins.bool
     """True if every group keeps its quorum without the node. False with `force`, and from releases up
     to 0.7.0, which do not check that.
     """
     def __init__(
         self,
         *,
-        safe_to_stop: builtins.bool = ...,
+        safe_to_stop: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["safe_to_stop", b"safe_to_stop"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["safe_to_stop", b"safe_to_stop"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CordonNodeResponse = CordonNodeResponse
+Global___CordonNodeResponse: _TypeAlias = CordonNodeResponse  # noqa: Y015
 
-@typing.final
-class UncordonNodeRequest(google.protobuf.message.Message):
+@_typing.final
+class UncordonNodeRequest(_message.Message):
     """Identifies a node to uncordon."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The node's id."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UncordonNodeRequest = UncordonNodeRequest
+Global___UncordonNodeRequest: _TypeAlias = UncordonNodeRequest  # noqa: Y015
 
-@typing.final
-class UncordonNodeResponse(google.protobuf.message.Message):
+@_typing.final
+class UncordonNodeResponse(_message.Message):
     """The node is not cordoned."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___UncordonNodeResponse = UncordonNodeResponse
+Global___UncordonNodeResponse: _TypeAlias = UncordonNodeResponse  # noqa: Y015
 
-@typing.final
-class CancelSplitRequest(google.protobuf.message.Message):
+@_typing.final
+class CancelSplitRequest(_message.Message):
     """Cancels the running split."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CancelSplitRequest = CancelSplitRequest
+Global___CancelSplitRequest: _TypeAlias = CancelSplitRequest  # noqa: Y015
 
-@typing.final
-class CancelSplitResponse(google.protobuf.message.Message):
+@_typing.final
+class CancelSplitResponse(_message.Message):
     """The cluster keeps its shard count, and no resharding is running."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CANCELLED_FIELD_NUMBER: builtins.int
-    cancelled: builtins.bool
+    CANCELLED_FIELD_NUMBER: _builtins.int
+    cancelled: _builtins.bool
     """False if no split was running."""
     def __init__(
         self,
         *,
-        cancelled: builtins.bool = ...,
+        cancelled: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cancelled", b"cancelled"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CancelSplitResponse = CancelSplitResponse
+Global___CancelSplitResponse: _TypeAlias = CancelSplitResponse  # noqa: Y015
 
-@typing.final
-class RevokeLeasesRequest(google.protobuf.message.Message):
+@_typing.final
+class RevokeLeasesRequest(_message.Message):
     """Selects the leases to revoke."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    OWNER_FIELD_NUMBER: builtins.int
-    DRY_RUN_FIELD_NUMBER: builtins.int
-    PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    owner: builtins.str
+    OWNER_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
     """The owner's name, as in ListLeases. Required. The empty name selects the leases that were
     granted without authentication.
     """
-    dry_run: builtins.bool
+    dry_run: _builtins.bool
     """If true, the leases are only counted."""
-    page_token: builtins.str
+    page_token: _builtins.str
     """The `next_page_token` of the previous call. Empty for the first call."""
     def __init__(
         self,
         *,
-        owner: builtins.str | None = ...,
-        dry_run: builtins.bool = ...,
-        page_token: builtins.str = ...,
+        owner: _builtins.str | None = ...,
+        dry_run: _builtins.bool = ...,
+        page_token: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_owner", b"_owner", "owner", b"owner"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_owner", b"_owner", "dry_run", b"dry_run", "owner", b"owner", "page_token", b"page_token"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_owner", b"_owner"]) -> typing.Literal["owner"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_owner", b"_owner", "owner", b"owner"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_owner", b"_owner", "dry_run", b"dry_run", "owner", b"owner", "page_token", b"page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__owner: _TypeAlias = _typing.Literal["owner"]  # noqa: Y015
+    _WhichOneofArgType__owner: _TypeAlias = _typing.Literal["_owner", b"_owner"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__owner) -> _WhichOneofReturnType__owner | None: ...
 
-global___RevokeLeasesRequest = RevokeLeasesRequest
+Global___RevokeLeasesRequest: _TypeAlias = RevokeLeasesRequest  # noqa: Y015
 
-@typing.final
-class RevokeLeasesResponse(google.protobuf.message.Message):
+@_typing.final
+class RevokeLeasesResponse(_message.Message):
     """The result of a bulk revocation."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LEASES_FIELD_NUMBER: builtins.int
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
-    leases: builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    leases: _builtins.int
     """The number of leases that this call revoked or, in a dry run, would revoke."""
-    next_page_token: builtins.str
+    next_page_token: _builtins.str
     """The token for the next call. Empty once all leases have been examined."""
     def __init__(
         self,
         *,
-        leases: builtins.int = ...,
-        next_page_token: builtins.str = ...,
+        leases: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["leases", b"leases", "next_page_token", b"next_page_token"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leases", b"leases", "next_page_token", b"next_page_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeLeasesResponse = RevokeLeasesResponse
+Global___RevokeLeasesResponse: _TypeAlias = RevokeLeasesResponse  # noqa: Y015
 
-@typing.final
-class ContinuousBackup(google.protobuf.message.Message):
+@_typing.final
+class ContinuousBackup(_message.Message):
     """The settings of continuous backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RETENTION_SECONDS_FIELD_NUMBER: builtins.int
-    INTERVAL_SECONDS_FIELD_NUMBER: builtins.int
-    retention_seconds: builtins.int
+    RETENTION_SECONDS_FIELD_NUMBER: _builtins.int
+    INTERVAL_SECONDS_FIELD_NUMBER: _builtins.int
+    retention_seconds: _builtins.int
     """How long restore points are kept, in seconds: 60 to 31,622,400."""
-    interval_seconds: builtins.int
+    interval_seconds: _builtins.int
     """The interval between restore points, in seconds: 1 to 300."""
     def __init__(
         self,
         *,
-        retention_seconds: builtins.int = ...,
-        interval_seconds: builtins.int = ...,
+        retention_seconds: _builtins.int = ...,
+        interval_seconds: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["interval_seconds", b"interval_seconds", "retention_seconds", b"retention_seconds"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["interval_seconds", b"interval_seconds", "retention_seconds", b"retention_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ContinuousBackup = ContinuousBackup
+Global___ContinuousBackup: _TypeAlias = ContinuousBackup  # noqa: Y015
 
-@typing.final
-class GetContinuousBackupRequest(google.protobuf.message.Message):
+@_typing.final
+class GetContinuousBackupRequest(_message.Message):
     """Requests the status of continuous backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_ONLY_FIELD_NUMBER: builtins.int
-    BEFORE_MS_FIELD_NUMBER: builtins.int
-    settings_only: builtins.bool
+    SETTINGS_ONLY_FIELD_NUMBER: _builtins.int
+    BEFORE_MS_FIELD_NUMBER: _builtins.int
+    settings_only: _builtins.bool
     """If true, the node does not read its backup target, and `windows` is empty."""
-    before_ms: builtins.int
+    before_ms: _builtins.int
     """The time for `point_before_ms`, in milliseconds since the Unix epoch."""
     def __init__(
         self,
         *,
-        settings_only: builtins.bool = ...,
-        before_ms: builtins.int = ...,
+        settings_only: _builtins.bool = ...,
+        before_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["before_ms", b"before_ms", "settings_only", b"settings_only"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before_ms", b"before_ms", "settings_only", b"settings_only"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetContinuousBackupRequest = GetContinuousBackupRequest
+Global___GetContinuousBackupRequest: _TypeAlias = GetContinuousBackupRequest  # noqa: Y015
 
-@typing.final
-class GetContinuousBackupResponse(google.protobuf.message.Message):
+@_typing.final
+class GetContinuousBackupResponse(_message.Message):
     """The status of continuous backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    WINDOWS_FIELD_NUMBER: builtins.int
-    TARGET_ERROR_FIELD_NUMBER: builtins.int
-    ARCHIVER_ERROR_FIELD_NUMBER: builtins.int
-    GAPS_FIELD_NUMBER: builtins.int
-    POINT_BEFORE_MS_FIELD_NUMBER: builtins.int
-    target_error: builtins.str
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    WINDOWS_FIELD_NUMBER: _builtins.int
+    TARGET_ERROR_FIELD_NUMBER: _builtins.int
+    ARCHIVER_ERROR_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    POINT_BEFORE_MS_FIELD_NUMBER: _builtins.int
+    target_error: _builtins.str
     """The reason why the target cannot be listed, in which case `windows` is empty. Empty otherwise."""
-    archiver_error: builtins.str
+    archiver_error: _builtins.str
     """The reason why no new restore points are being written. Empty if there is no known problem."""
-    point_before_ms: builtins.int
+    point_before_ms: _builtins.int
     """The time of the last restorable point before `before_ms`, or 0 if there is none."""
-    @property
-    def settings(self) -> global___ContinuousBackup:
+    @_builtins.property
+    def settings(self) -> Global___ContinuousBackup:
         """The settings. Absent if continuous backup is disabled."""
 
-    @property
-    def windows(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestorableWindow]:
+    @_builtins.property
+    def windows(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestorableWindow]:
         """This cluster's restorable periods in `kvstore.backup.url`, oldest first. The times between them
         cannot be restored. At most the newest 100 are listed.
         """
 
-    @property
-    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestoreGap]:
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoreGap]:
         """The gaps between the periods in `windows`, oldest first."""
 
     def __init__(
         self,
         *,
-        settings: global___ContinuousBackup | None = ...,
-        windows: collections.abc.Iterable[global___RestorableWindow] | None = ...,
-        target_error: builtins.str = ...,
-        archiver_error: builtins.str = ...,
-        gaps: collections.abc.Iterable[global___RestoreGap] | None = ...,
-        point_before_ms: builtins.int = ...,
+        settings: Global___ContinuousBackup | None = ...,
+        windows: _abc.Iterable[Global___RestorableWindow] | None = ...,
+        target_error: _builtins.str = ...,
+        archiver_error: _builtins.str = ...,
+        gaps: _abc.Iterable[Global___RestoreGap] | None = ...,
+        point_before_ms: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["archiver_error", b"archiver_error", "gaps", b"gaps", "point_before_ms", b"point_before_ms", "settings", b"settings", "target_error", b"target_error", "windows", b"windows"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archiver_error", b"archiver_error", "gaps", b"gaps", "point_before_ms", b"point_before_ms", "settings", b"settings", "target_error", b"target_error", "windows", b"windows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetContinuousBackupResponse = GetContinuousBackupResponse
+Global___GetContinuousBackupResponse: _TypeAlias = GetContinuousBackupResponse  # noqa: Y015
 
-@typing.final
-class RestoreGap(google.protobuf.message.Message):
+@_typing.final
+class RestoreGap(_message.Message):
     """A period between two restorable windows."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FROM_MS_FIELD_NUMBER: builtins.int
-    UNTIL_MS_FIELD_NUMBER: builtins.int
-    CAUSE_FIELD_NUMBER: builtins.int
-    from_ms: builtins.int
+    FROM_MS_FIELD_NUMBER: _builtins.int
+    UNTIL_MS_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    from_ms: _builtins.int
     """The last restorable time before the gap, in milliseconds since the Unix epoch."""
-    until_ms: builtins.int
+    until_ms: _builtins.int
     """The `first_ms` of the window after the gap."""
-    cause: builtins.str
+    cause: _builtins.str
     """Why the period cannot be restored, such as "the cluster was split". Empty if the cause is
     unknown, because release 0.4.0 does not record it.
     """
     def __init__(
         self,
         *,
-        from_ms: builtins.int = ...,
-        until_ms: builtins.int = ...,
-        cause: builtins.str = ...,
+        from_ms: _builtins.int = ...,
+        until_ms: _builtins.int = ...,
+        cause: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cause", b"cause", "from_ms", b"from_ms", "until_ms", b"until_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cause", b"cause", "from_ms", b"from_ms", "until_ms", b"until_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestoreGap = RestoreGap
+Global___RestoreGap: _TypeAlias = RestoreGap  # noqa: Y015
 
-@typing.final
-class RestorableWindow(google.protobuf.message.Message):
+@_typing.final
+class RestorableWindow(_message.Message):
     """A period that `kvstore backup restore --at` can restore."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FIRST_MS_FIELD_NUMBER: builtins.int
-    LAST_MS_FIELD_NUMBER: builtins.int
-    POINTS_FIELD_NUMBER: builtins.int
-    first_ms: builtins.int
+    FIRST_MS_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    POINTS_FIELD_NUMBER: _builtins.int
+    first_ms: _builtins.int
     """The time of the first restore point, in milliseconds since the Unix epoch."""
-    last_ms: builtins.int
+    last_ms: _builtins.int
     """The last restorable time, in milliseconds since the Unix epoch."""
-    points: builtins.int
+    points: _builtins.int
     """The number of restore points."""
     def __init__(
         self,
         *,
-        first_ms: builtins.int = ...,
-        last_ms: builtins.int = ...,
-        points: builtins.int = ...,
+        first_ms: _builtins.int = ...,
+        last_ms: _builtins.int = ...,
+        points: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_ms", b"first_ms", "last_ms", b"last_ms", "points", b"points"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_ms", b"first_ms", "last_ms", b"last_ms", "points", b"points"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RestorableWindow = RestorableWindow
+Global___RestorableWindow: _TypeAlias = RestorableWindow  # noqa: Y015
 
-@typing.final
-class SetContinuousBackupRequest(google.protobuf.message.Message):
+@_typing.final
+class SetContinuousBackupRequest(_message.Message):
     """Changes the settings of continuous backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SETTINGS_FIELD_NUMBER: builtins.int
-    @property
-    def settings(self) -> global___ContinuousBackup:
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def settings(self) -> Global___ContinuousBackup:
         """The new settings. Absent to disable continuous backup, which keeps the existing restore points."""
 
     def __init__(
         self,
         *,
-        settings: global___ContinuousBackup | None = ...,
+        settings: Global___ContinuousBackup | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetContinuousBackupRequest = SetContinuousBackupRequest
+Global___SetContinuousBackupRequest: _TypeAlias = SetContinuousBackupRequest  # noqa: Y015
 
-@typing.final
-class SetContinuousBackupResponse(google.protobuf.message.Message):
+@_typing.final
+class SetContinuousBackupResponse(_message.Message):
     """The settings have been changed."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetContinuousBackupResponse = SetContinuousBackupResponse
+Global___SetContinuousBackupResponse: _TypeAlias = SetContinuousBackupResponse  # noqa: Y015
 
-@typing.final
-class ListEventsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListEventsRequest(_message.Message):
     """Selects events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    LIMIT_FIELD_NUMBER: builtins.int
-    KINDS_FIELD_NUMBER: builtins.int
-    SINCE_MS_FIELD_NUMBER: builtins.int
-    limit: builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    KINDS_FIELD_NUMBER: _builtins.int
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    limit: _builtins.int
     """The maximum number of events: 1 to 1,000. 0 means 100."""
-    since_ms: builtins.int
+    since_ms: _builtins.int
     """If not 0, only events at or after this time are returned, in milliseconds since the Unix epoch."""
-    @property
-    def kinds(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """If not empty, only events of these kinds are returned. See ClusterEvent."""
 
     def __init__(
         self,
         *,
-        limit: builtins.int = ...,
-        kinds: collections.abc.Iterable[builtins.str] | None = ...,
-        since_ms: builtins.int = ...,
+        limit: _builtins.int = ...,
+        kinds: _abc.Iterable[_builtins.str] | None = ...,
+        since_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["kinds", b"kinds", "limit", b"limit", "since_ms", b"since_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds", "limit", b"limit", "since_ms", b"since_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListEventsRequest = ListEventsRequest
+Global___ListEventsRequest: _TypeAlias = ListEventsRequest  # noqa: Y015
 
-@typing.final
-class ListEventsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListEventsResponse(_message.Message):
     """The most recent events."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    TRUNCATED_FIELD_NUMBER: builtins.int
-    WARNING_FIELD_NUMBER: builtins.int
-    truncated: builtins.bool
+    EVENTS_FIELD_NUMBER: _builtins.int
+    TRUNCATED_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    truncated: _builtins.bool
     """True if more events match than `limit` allows."""
-    warning: builtins.str
+    warning: _builtins.str
     """A human-readable reason why the list may lack events. Empty otherwise."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ClusterEvent]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterEvent]:
         """The events, newest first."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___ClusterEvent] | None = ...,
-        truncated: builtins.bool = ...,
-        warning: builtins.str = ...,
+        events: _abc.Iterable[Global___ClusterEvent] | None = ...,
+        truncated: _builtins.bool = ...,
+        warning: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "truncated", b"truncated", "warning", b"warning"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "truncated", b"truncated", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListEventsResponse = ListEventsResponse
+Global___ListEventsResponse: _TypeAlias = ListEventsResponse  # noqa: Y015
 
-@typing.final
-class ClusterEvent(google.protobuf.message.Message):
+@_typing.final
+class ClusterEvent(_message.Message):
     """Something that happened in the cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    @typing.final
-    class DetailsEntry(google.protobuf.message.Message):
-        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    @_typing.final
+    class DetailsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
 
-        KEY_FIELD_NUMBER: builtins.int
-        VALUE_FIELD_NUMBER: builtins.int
-        key: builtins.str
-        value: builtins.str
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
         def __init__(
             self,
             *,
-            key: builtins.str = ...,
-            value: builtins.str = ...,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
         ) -> None: ...
-        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    TIME_MS_FIELD_NUMBER: builtins.int
-    KIND_FIELD_NUMBER: builtins.int
-    NODE_FIELD_NUMBER: builtins.int
-    USER_FIELD_NUMBER: builtins.int
-    TEXT_FIELD_NUMBER: builtins.int
-    DETAILS_FIELD_NUMBER: builtins.int
-    time_ms: builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    DETAILS_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
     """The time by the clock of `node`, in milliseconds since the Unix epoch. For a range delete, the
     time just before its first key was deleted.
     """
-    kind: builtins.str
+    kind: _builtins.str
     """One of range_delete, election, membership, alarm, split, restore, index, history and quota.
     Later releases may add more.
     """
-    node: builtins.str
+    node: _builtins.str
     """The node that recorded the event."""
-    user: builtins.str
+    user: _builtins.str
     """The user who caused the event. Empty if there is none, and for callers without the admin role."""
-    text: builtins.str
+    text: _builtins.str
     """A human-readable description. It contains keys only for callers with the admin role."""
-    @property
-    def details(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+    @_builtins.property
+    def details(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The event's details by name, such as `prefix`, `start`, `end` and `deleted` for a range delete.
         Keys are omitted for callers without the admin role.
         """
@@ -4368,367 +5019,416 @@ class ClusterEvent(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        time_ms: builtins.int = ...,
-        kind: builtins.str = ...,
-        node: builtins.str = ...,
-        user: builtins.str = ...,
-        text: builtins.str = ...,
-        details: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        time_ms: _builtins.int = ...,
+        kind: _builtins.str = ...,
+        node: _builtins.str = ...,
+        user: _builtins.str = ...,
+        text: _builtins.str = ...,
+        details: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["details", b"details", "kind", b"kind", "node", b"node", "text", b"text", "time_ms", b"time_ms", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["details", b"details", "kind", b"kind", "node", b"node", "text", b"text", "time_ms", b"time_ms", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ClusterEvent = ClusterEvent
+Global___ClusterEvent: _TypeAlias = ClusterEvent  # noqa: Y015
 
-@typing.final
-class RecordRestoreRequest(google.protobuf.message.Message):
+@_typing.final
+class RecordRestoreRequest(_message.Message):
     """Describes a restore into a live cluster."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SOURCE_FIELD_NUMBER: builtins.int
-    PREFIX_FIELD_NUMBER: builtins.int
-    WRITTEN_FIELD_NUMBER: builtins.int
-    DELETED_FIELD_NUMBER: builtins.int
-    COMPLETE_FIELD_NUMBER: builtins.int
-    source: builtins.str
+    SOURCE_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    WRITTEN_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    COMPLETE_FIELD_NUMBER: _builtins.int
+    source: _builtins.str
     """The name of the backup, or the time of the restore point."""
-    prefix: builtins.str
+    prefix: _builtins.str
     """The prefix under which the keys were written."""
-    written: builtins.int
+    written: _builtins.int
     """The number of keys that were written."""
-    deleted: builtins.int
+    deleted: _builtins.int
     """The number of keys that were deleted."""
-    complete: builtins.bool
+    complete: _builtins.bool
     """False if the restore failed after it had begun to write."""
     def __init__(
         self,
         *,
-        source: builtins.str = ...,
-        prefix: builtins.str = ...,
-        written: builtins.int = ...,
-        deleted: builtins.int = ...,
-        complete: builtins.bool = ...,
+        source: _builtins.str = ...,
+        prefix: _builtins.str = ...,
+        written: _builtins.int = ...,
+        deleted: _builtins.int = ...,
+        complete: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["complete", b"complete", "deleted", b"deleted", "prefix", b"prefix", "source", b"source", "written", b"written"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "deleted", b"deleted", "prefix", b"prefix", "source", b"source", "written", b"written"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RecordRestoreRequest = RecordRestoreRequest
+Global___RecordRestoreRequest: _TypeAlias = RecordRestoreRequest  # noqa: Y015
 
-@typing.final
-class RecordRestoreResponse(google.protobuf.message.Message):
+@_typing.final
+class RecordRestoreResponse(_message.Message):
     """The restore has been recorded."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RecordRestoreResponse = RecordRestoreResponse
+Global___RecordRestoreResponse: _TypeAlias = RecordRestoreResponse  # noqa: Y015
 
-@typing.final
-class PendingSplit(google.protobuf.message.Message):
+@_typing.final
+class PendingSplit(_message.Message):
     """An automatic split that has not begun."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    REMAINING_SECONDS_FIELD_NUMBER: builtins.int
-    WAITING_FOR_FIELD_NUMBER: builtins.int
-    POSTPONED_FIELD_NUMBER: builtins.int
-    EFFECTS_FIELD_NUMBER: builtins.int
-    REASON_FIELD_NUMBER: builtins.int
-    shards: builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    REMAINING_SECONDS_FIELD_NUMBER: _builtins.int
+    WAITING_FOR_FIELD_NUMBER: _builtins.int
+    POSTPONED_FIELD_NUMBER: _builtins.int
+    EFFECTS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    shards: _builtins.int
     """The number of shards after the split. 0 if the nodes' settings disagree."""
-    remaining_seconds: builtins.float
+    remaining_seconds: _builtins.float
     """The seconds until the split begins. Absent while the countdown is not running."""
-    waiting_for: builtins.str
+    waiting_for: _builtins.str
     """A human-readable reason why the countdown is not running. Empty while it runs."""
-    postponed: builtins.bool
+    postponed: _builtins.bool
     """True if an operator has postponed the split, and that postponement has not ended."""
-    reason: builtins.str
+    reason: _builtins.str
     """A human-readable reason why the cluster needs more shards."""
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """The key group rule after the split. Absent if whole keys are hashed."""
 
-    @property
-    def effects(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Human-readable descriptions of what the split changes."""
 
     def __init__(
         self,
         *,
-        shards: builtins.int = ...,
-        key_groups: global___KeyGroupRule | None = ...,
-        remaining_seconds: builtins.float | None = ...,
-        waiting_for: builtins.str = ...,
-        postponed: builtins.bool = ...,
-        effects: collections.abc.Iterable[builtins.str] | None = ...,
-        reason: builtins.str = ...,
+        shards: _builtins.int = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
+        remaining_seconds: _builtins.float | None = ...,
+        waiting_for: _builtins.str = ...,
+        postponed: _builtins.bool = ...,
+        effects: _abc.Iterable[_builtins.str] | None = ...,
+        reason: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_remaining_seconds", b"_remaining_seconds", "key_groups", b"key_groups", "remaining_seconds", b"remaining_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_remaining_seconds", b"_remaining_seconds", "effects", b"effects", "key_groups", b"key_groups", "postponed", b"postponed", "reason", b"reason", "remaining_seconds", b"remaining_seconds", "shards", b"shards", "waiting_for", b"waiting_for"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_remaining_seconds", b"_remaining_seconds"]) -> typing.Literal["remaining_seconds"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_remaining_seconds", b"_remaining_seconds", "key_groups", b"key_groups", "remaining_seconds", b"remaining_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remaining_seconds", b"_remaining_seconds", "effects", b"effects", "key_groups", b"key_groups", "postponed", b"postponed", "reason", b"reason", "remaining_seconds", b"remaining_seconds", "shards", b"shards", "waiting_for", b"waiting_for"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__remaining_seconds: _TypeAlias = _typing.Literal["remaining_seconds"]  # noqa: Y015
+    _WhichOneofArgType__remaining_seconds: _TypeAlias = _typing.Literal["_remaining_seconds", b"_remaining_seconds"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__remaining_seconds) -> _WhichOneofReturnType__remaining_seconds | None: ...
 
-global___PendingSplit = PendingSplit
+Global___PendingSplit: _TypeAlias = PendingSplit  # noqa: Y015
 
-@typing.final
-class PostponeSplitRequest(google.protobuf.message.Message):
+@_typing.final
+class PostponeSplitRequest(_message.Message):
     """Delays the automatic split."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SECONDS_FIELD_NUMBER: builtins.int
-    seconds: builtins.int
+    SECONDS_FIELD_NUMBER: _builtins.int
+    seconds: _builtins.int
     """The split does not begin automatically for this many seconds from now, at most 31,622,400. This
     replaces an earlier postponement, and 0 removes it.
     """
     def __init__(
         self,
         *,
-        seconds: builtins.int = ...,
+        seconds: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["seconds", b"seconds"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["seconds", b"seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PostponeSplitRequest = PostponeSplitRequest
+Global___PostponeSplitRequest: _TypeAlias = PostponeSplitRequest  # noqa: Y015
 
-@typing.final
-class PostponeSplitResponse(google.protobuf.message.Message):
+@_typing.final
+class PostponeSplitResponse(_message.Message):
     """The split is postponed."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    UNTIL_MS_FIELD_NUMBER: builtins.int
-    until_ms: builtins.int
+    UNTIL_MS_FIELD_NUMBER: _builtins.int
+    until_ms: _builtins.int
     """The end of the postponement, in milliseconds since the Unix epoch. 0 if it was removed."""
     def __init__(
         self,
         *,
-        until_ms: builtins.int = ...,
+        until_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["until_ms", b"until_ms"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["until_ms", b"until_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PostponeSplitResponse = PostponeSplitResponse
+Global___PostponeSplitResponse: _TypeAlias = PostponeSplitResponse  # noqa: Y015
 
-@typing.final
-class PredictSplitRequest(google.protobuf.message.Message):
+@_typing.final
+class PredictSplitRequest(_message.Message):
     """The layout for which to predict the shard sizes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    shards: builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    shards: _builtins.int
     """See SplitClusterRequest."""
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """See SplitClusterRequest."""
 
     def __init__(
         self,
         *,
-        shards: builtins.int | None = ...,
-        key_groups: global___KeyGroupRule | None = ...,
+        shards: _builtins.int | None = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_shards", b"_shards"]) -> typing.Literal["shards"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_shards", b"_shards", "key_groups", b"key_groups", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__shards: _TypeAlias = _typing.Literal["shards"]  # noqa: Y015
+    _WhichOneofArgType__shards: _TypeAlias = _typing.Literal["_shards", b"_shards"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__shards) -> _WhichOneofReturnType__shards | None: ...
 
-global___PredictSplitRequest = PredictSplitRequest
+Global___PredictSplitRequest: _TypeAlias = PredictSplitRequest  # noqa: Y015
 
-@typing.final
-class PredictSplitResponse(google.protobuf.message.Message):
+@_typing.final
+class PredictSplitResponse(_message.Message):
     """The predicted shard sizes and disk space."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    SHARDS_FIELD_NUMBER: builtins.int
-    EXACT_FIELD_NUMBER: builtins.int
-    WARNING_FIELD_NUMBER: builtins.int
-    DISKS_FIELD_NUMBER: builtins.int
-    OBSTACLE_FIELD_NUMBER: builtins.int
-    EFFECTS_FIELD_NUMBER: builtins.int
-    KEY_GROUPS_FIELD_NUMBER: builtins.int
-    exact: builtins.bool
+    SHARDS_FIELD_NUMBER: _builtins.int
+    EXACT_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    DISKS_FIELD_NUMBER: _builtins.int
+    OBSTACLE_FIELD_NUMBER: _builtins.int
+    EFFECTS_FIELD_NUMBER: _builtins.int
+    KEY_GROUPS_FIELD_NUMBER: _builtins.int
+    exact: _builtins.bool
     """False if the sizes are estimates, because the cluster has too many keys to read them all."""
-    warning: builtins.str
+    warning: _builtins.str
     """A human-readable warning about uneven shards. Empty if they are even enough."""
-    obstacle: builtins.str
+    obstacle: _builtins.str
     """A human-readable reason why SplitCluster would be rejected now, such as too little disk space.
     Empty if the resharding can start.
     """
-    @property
-    def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PredictedShard]:
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___PredictedShard]:
         """The shards, in order."""
 
-    @property
-    def disks(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SplitDiskSpace]:
+    @_builtins.property
+    def disks(self) -> _containers.RepeatedCompositeFieldContainer[Global___SplitDiskSpace]:
         """The disk space for the copy, ordered by node. Below cluster version 4, only the responding node
         is listed.
         """
 
-    @property
-    def effects(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Human-readable descriptions of what the resharding changes."""
 
-    @property
-    def key_groups(self) -> global___KeyGroupRule:
+    @_builtins.property
+    def key_groups(self) -> Global___KeyGroupRule:
         """The key group rule of the predicted shards. Absent if whole keys are hashed."""
 
     def __init__(
         self,
         *,
-        shards: collections.abc.Iterable[global___PredictedShard] | None = ...,
-        exact: builtins.bool = ...,
-        warning: builtins.str = ...,
-        disks: collections.abc.Iterable[global___SplitDiskSpace] | None = ...,
-        obstacle: builtins.str = ...,
-        effects: collections.abc.Iterable[builtins.str] | None = ...,
-        key_groups: global___KeyGroupRule | None = ...,
+        shards: _abc.Iterable[Global___PredictedShard] | None = ...,
+        exact: _builtins.bool = ...,
+        warning: _builtins.str = ...,
+        disks: _abc.Iterable[Global___SplitDiskSpace] | None = ...,
+        obstacle: _builtins.str = ...,
+        effects: _abc.Iterable[_builtins.str] | None = ...,
+        key_groups: Global___KeyGroupRule | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["disks", b"disks", "effects", b"effects", "exact", b"exact", "key_groups", b"key_groups", "obstacle", b"obstacle", "shards", b"shards", "warning", b"warning"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key_groups", b"key_groups"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disks", b"disks", "effects", b"effects", "exact", b"exact", "key_groups", b"key_groups", "obstacle", b"obstacle", "shards", b"shards", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PredictSplitResponse = PredictSplitResponse
+Global___PredictSplitResponse: _TypeAlias = PredictSplitResponse  # noqa: Y015
 
-@typing.final
-class SplitDiskSpace(google.protobuf.message.Message):
+@_typing.final
+class SplitDiskSpace(_message.Message):
     """The disk space that one node needs during a resharding."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    NEEDED_BYTES_FIELD_NUMBER: builtins.int
-    SPARE_BYTES_FIELD_NUMBER: builtins.int
-    SUFFICIENT_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    NEEDED_BYTES_FIELD_NUMBER: _builtins.int
+    SPARE_BYTES_FIELD_NUMBER: _builtins.int
+    SUFFICIENT_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The node's id."""
-    needed_bytes: builtins.int
+    needed_bytes: _builtins.int
     """The estimated bytes of the node's new replicas, with headroom for logs and compactions."""
-    spare_bytes: builtins.int
+    spare_bytes: _builtins.int
     """The free bytes above `kvstore.storage.disk-free-min`, less the margin that a resharding leaves
     to clients. Absent if the node did not respond.
     """
-    sufficient: builtins.bool
+    sufficient: _builtins.bool
     """Whether the node has the space that it needs."""
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        needed_bytes: builtins.int = ...,
-        spare_bytes: builtins.int | None = ...,
-        sufficient: builtins.bool = ...,
+        node: _builtins.str = ...,
+        needed_bytes: _builtins.int = ...,
+        spare_bytes: _builtins.int | None = ...,
+        sufficient: _builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_spare_bytes", b"_spare_bytes", "spare_bytes", b"spare_bytes"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_spare_bytes", b"_spare_bytes", "needed_bytes", b"needed_bytes", "node", b"node", "spare_bytes", b"spare_bytes", "sufficient", b"sufficient"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_spare_bytes", b"_spare_bytes"]) -> typing.Literal["spare_bytes"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spare_bytes", b"_spare_bytes", "spare_bytes", b"spare_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spare_bytes", b"_spare_bytes", "needed_bytes", b"needed_bytes", "node", b"node", "spare_bytes", b"spare_bytes", "sufficient", b"sufficient"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__spare_bytes: _TypeAlias = _typing.Literal["spare_bytes"]  # noqa: Y015
+    _WhichOneofArgType__spare_bytes: _TypeAlias = _typing.Literal["_spare_bytes", b"_spare_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__spare_bytes) -> _WhichOneofReturnType__spare_bytes | None: ...
 
-global___SplitDiskSpace = SplitDiskSpace
+Global___SplitDiskSpace: _TypeAlias = SplitDiskSpace  # noqa: Y015
 
-@typing.final
-class PredictedShard(google.protobuf.message.Message):
+@_typing.final
+class PredictedShard(_message.Message):
     """The predicted size of one shard."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEYS_FIELD_NUMBER: builtins.int
-    BYTES_FIELD_NUMBER: builtins.int
-    keys: builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    keys: _builtins.int
     """The number of keys."""
-    bytes: builtins.int
+    bytes: _builtins.int
     """The bytes of its keys and values."""
     def __init__(
         self,
         *,
-        keys: builtins.int = ...,
-        bytes: builtins.int = ...,
+        keys: _builtins.int = ...,
+        bytes: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___PredictedShard = PredictedShard
+Global___PredictedShard: _TypeAlias = PredictedShard  # noqa: Y015
 
-@typing.final
-class GetEtcdModeRequest(google.protobuf.message.Message):
+@_typing.final
+class GetEtcdModeRequest(_message.Message):
     """Requests the cluster's mode."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetEtcdModeRequest = GetEtcdModeRequest
+Global___GetEtcdModeRequest: _TypeAlias = GetEtcdModeRequest  # noqa: Y015
 
-@typing.final
-class GetEtcdModeResponse(google.protobuf.message.Message):
+@_typing.final
+class GetEtcdModeResponse(_message.Message):
     """The cluster's mode. In an ordinary cluster, all fields have their default values."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ENABLED_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    EMPTY_FIELD_NUMBER: builtins.int
-    RESTORING_FIELD_NUMBER: builtins.int
-    KEY_BYTES_MAX_FIELD_NUMBER: builtins.int
-    VALUE_BYTES_MAX_FIELD_NUMBER: builtins.int
-    HISTORY_BYTES_MAX_FIELD_NUMBER: builtins.int
-    enabled: builtins.bool
+    ENABLED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    EMPTY_FIELD_NUMBER: _builtins.int
+    RESTORING_FIELD_NUMBER: _builtins.int
+    KEY_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    VALUE_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    HISTORY_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    enabled: _builtins.bool
     """True if the cluster is in etcd mode."""
-    revision: builtins.int
+    revision: _builtins.int
     """The current revision."""
-    empty: builtins.bool
+    empty: _builtins.bool
     """True if the cluster has neither keys nor leases."""
-    restoring: builtins.bool
+    restoring: _builtins.bool
     """True between BeginRestore and the end of the restore or migration."""
-    key_bytes_max: builtins.int
+    key_bytes_max: _builtins.int
     """The responding node's limit on the size of a key. A byte above 127 counts twice."""
-    value_bytes_max: builtins.int
+    value_bytes_max: _builtins.int
     """The responding node's limit on the size of a value."""
-    history_bytes_max: builtins.int
+    history_bytes_max: _builtins.int
     """The responding node's limit on the size of the history. 0 before cluster version 5, which is
     needed for `LoadEtcdRowsRequest.history` and `EndMigrationRequest.skip_revisions`.
     """
     def __init__(
         self,
         *,
-        enabled: builtins.bool = ...,
-        revision: builtins.int = ...,
-        empty: builtins.bool = ...,
-        restoring: builtins.bool = ...,
-        key_bytes_max: builtins.int = ...,
-        value_bytes_max: builtins.int = ...,
-        history_bytes_max: builtins.int = ...,
+        enabled: _builtins.bool = ...,
+        revision: _builtins.int = ...,
+        empty: _builtins.bool = ...,
+        restoring: _builtins.bool = ...,
+        key_bytes_max: _builtins.int = ...,
+        value_bytes_max: _builtins.int = ...,
+        history_bytes_max: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["empty", b"empty", "enabled", b"enabled", "history_bytes_max", b"history_bytes_max", "key_bytes_max", b"key_bytes_max", "restoring", b"restoring", "revision", b"revision", "value_bytes_max", b"value_bytes_max"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["empty", b"empty", "enabled", b"enabled", "history_bytes_max", b"history_bytes_max", "key_bytes_max", b"key_bytes_max", "restoring", b"restoring", "revision", b"revision", "value_bytes_max", b"value_bytes_max"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetEtcdModeResponse = GetEtcdModeResponse
+Global___GetEtcdModeResponse: _TypeAlias = GetEtcdModeResponse  # noqa: Y015
 
-@typing.final
-class LoadEtcdRowsRequest(google.protobuf.message.Message):
+@_typing.final
+class LoadEtcdRowsRequest(_message.Message):
     """A batch of changes for a cluster in etcd mode, which has one slice. Send leases with LoadRows."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    NUMBER_FIELD_NUMBER: builtins.int
-    ROWS_FIELD_NUMBER: builtins.int
-    DELETED_KEYS_FIELD_NUMBER: builtins.int
-    HISTORY_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    DELETED_KEYS_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    number: builtins.int
+    number: _builtins.int
     """The batch's sequence number, in the same numbering as the LoadRows batches."""
-    @property
-    def rows(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedEtcdRow]:
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedEtcdRow]:
         """The rows to store. They replace earlier rows with the same keys."""
 
-    @property
-    def deleted_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def deleted_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The keys to delete before the rows are stored."""
 
-    @property
-    def history(self) -> global___LoadedEtcdHistory:
+    @_builtins.property
+    def history(self) -> Global___LoadedEtcdHistory:
         """Revisions to replay, instead of `rows` and `deleted_keys`. Those two fields are rejected while
         a replayed revision is retained.
         """
@@ -4736,32 +5436,35 @@ class LoadEtcdRowsRequest(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        number: builtins.int = ...,
-        rows: collections.abc.Iterable[global___LoadedEtcdRow] | None = ...,
-        deleted_keys: collections.abc.Iterable[builtins.str] | None = ...,
-        history: global___LoadedEtcdHistory | None = ...,
+        run: _builtins.int = ...,
+        number: _builtins.int = ...,
+        rows: _abc.Iterable[Global___LoadedEtcdRow] | None = ...,
+        deleted_keys: _abc.Iterable[_builtins.str] | None = ...,
+        history: Global___LoadedEtcdHistory | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["history", b"history"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["deleted_keys", b"deleted_keys", "history", b"history", "number", b"number", "rows", b"rows", "run", b"run"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["history", b"history"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_keys", b"deleted_keys", "history", b"history", "number", b"number", "rows", b"rows", "run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadEtcdRowsRequest = LoadEtcdRowsRequest
+Global___LoadEtcdRowsRequest: _TypeAlias = LoadEtcdRowsRequest  # noqa: Y015
 
-@typing.final
-class LoadedEtcdRow(google.protobuf.message.Message):
+@_typing.final
+class LoadedEtcdRow(_message.Message):
     """A document with etcd's metadata."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ROW_FIELD_NUMBER: builtins.int
-    CREATE_REVISION_FIELD_NUMBER: builtins.int
-    WRITES_FIELD_NUMBER: builtins.int
-    create_revision: builtins.int
+    ROW_FIELD_NUMBER: _builtins.int
+    CREATE_REVISION_FIELD_NUMBER: _builtins.int
+    WRITES_FIELD_NUMBER: _builtins.int
+    create_revision: _builtins.int
     """The revision that created the key."""
-    writes: builtins.int
+    writes: _builtins.int
     """The number of writes since the key was created, which etcd calls its version."""
-    @property
-    def row(self) -> global___LoadedRow:
+    @_builtins.property
+    def row(self) -> Global___LoadedRow:
         """The document, without `lives_ms`. Each character of its key is one byte of the etcd key, its
         version is the mod revision, and its lease is etcd's signed id in two's complement.
         """
@@ -4769,962 +5472,1122 @@ class LoadedEtcdRow(google.protobuf.message.Message):
     def __init__(
         self,
         *,
-        row: global___LoadedRow | None = ...,
-        create_revision: builtins.int = ...,
-        writes: builtins.int = ...,
+        row: Global___LoadedRow | None = ...,
+        create_revision: _builtins.int = ...,
+        writes: _builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["row", b"row"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["create_revision", b"create_revision", "row", b"row", "writes", b"writes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["row", b"row"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_revision", b"create_revision", "row", b"row", "writes", b"writes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadedEtcdRow = LoadedEtcdRow
+Global___LoadedEtcdRow: _TypeAlias = LoadedEtcdRow  # noqa: Y015
 
-@typing.final
-class LoadEtcdRowsResponse(google.protobuf.message.Message):
+@_typing.final
+class LoadEtcdRowsResponse(_message.Message):
     """The batch is stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    FIRST_REVISION_FIELD_NUMBER: builtins.int
-    LAST_REVISION_FIELD_NUMBER: builtins.int
-    first_revision: builtins.int
+    FIRST_REVISION_FIELD_NUMBER: _builtins.int
+    LAST_REVISION_FIELD_NUMBER: _builtins.int
+    first_revision: _builtins.int
     """After a batch with `history`, the oldest replayed revision that is retained, or 0."""
-    last_revision: builtins.int
+    last_revision: _builtins.int
     """After a batch with `history`, the newest replayed revision that is retained, or 0."""
     def __init__(
         self,
         *,
-        first_revision: builtins.int = ...,
-        last_revision: builtins.int = ...,
+        first_revision: _builtins.int = ...,
+        last_revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["first_revision", b"first_revision", "last_revision", b"last_revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_revision", b"first_revision", "last_revision", b"last_revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadEtcdRowsResponse = LoadEtcdRowsResponse
+Global___LoadEtcdRowsResponse: _TypeAlias = LoadEtcdRowsResponse  # noqa: Y015
 
-@typing.final
-class VerifyMigrationRequest(google.protobuf.message.Message):
+@_typing.final
+class VerifyMigrationRequest(_message.Message):
     """Describes the source of a migration."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    revision: builtins.int
+    revision: _builtins.int
     """The source's final revision."""
-    keys: builtins.int
+    keys: _builtins.int
     """The number of keys that the source has at that revision."""
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        revision: builtins.int = ...,
-        keys: builtins.int = ...,
+        run: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        keys: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["keys", b"keys", "revision", b"revision", "run", b"run"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "revision", b"revision", "run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___VerifyMigrationRequest = VerifyMigrationRequest
+Global___VerifyMigrationRequest: _TypeAlias = VerifyMigrationRequest  # noqa: Y015
 
-@typing.final
-class VerifyMigrationResponse(google.protobuf.message.Message):
+@_typing.final
+class VerifyMigrationResponse(_message.Message):
     """The result of the checks."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DIFFERENCE_FIELD_NUMBER: builtins.int
-    DIGEST_FIELD_NUMBER: builtins.int
-    difference: builtins.str
+    DIFFERENCE_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    difference: _builtins.str
     """A human-readable difference between the loaded rows and the source. Empty if none was found."""
-    digest: builtins.int
+    digest: _builtins.int
     """A checksum of the stored keys, values and metadata. Absent if the node's release is 0.4.0."""
     def __init__(
         self,
         *,
-        difference: builtins.str = ...,
-        digest: builtins.int | None = ...,
+        difference: _builtins.str = ...,
+        digest: _builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_digest", b"_digest", "digest", b"digest"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_digest", b"_digest", "difference", b"difference", "digest", b"digest"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_digest", b"_digest"]) -> typing.Literal["digest"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_digest", b"_digest", "digest", b"digest"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_digest", b"_digest", "difference", b"difference", "digest", b"digest"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__digest: _TypeAlias = _typing.Literal["digest"]  # noqa: Y015
+    _WhichOneofArgType__digest: _TypeAlias = _typing.Literal["_digest", b"_digest"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__digest) -> _WhichOneofReturnType__digest | None: ...
 
-global___VerifyMigrationResponse = VerifyMigrationResponse
+Global___VerifyMigrationResponse: _TypeAlias = VerifyMigrationResponse  # noqa: Y015
 
-@typing.final
-class EndMigrationRequest(google.protobuf.message.Message):
+@_typing.final
+class EndMigrationRequest(_message.Message):
     """Finishes or aborts a migration."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    GIVE_UP_FIELD_NUMBER: builtins.int
-    SKIP_REVISIONS_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    GIVE_UP_FIELD_NUMBER: _builtins.int
+    SKIP_REVISIONS_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    revision: builtins.int
+    revision: _builtins.int
     """The revision that VerifyMigration has accepted. The next write gets the following revision, and
     earlier revisions are compacted.
     """
-    give_up: builtins.bool
+    give_up: _builtins.bool
     """Abort the migration: discard the loaded rows and leave the cluster empty."""
-    skip_revisions: builtins.bool
+    skip_revisions: _builtins.bool
     """Jump to a much later revision, as a restore does, because clients may have seen revisions after
     `revision`.
     """
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        revision: builtins.int = ...,
-        give_up: builtins.bool = ...,
-        skip_revisions: builtins.bool = ...,
+        run: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        give_up: _builtins.bool = ...,
+        skip_revisions: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["give_up", b"give_up", "revision", b"revision", "run", b"run", "skip_revisions", b"skip_revisions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["give_up", b"give_up", "revision", b"revision", "run", b"run", "skip_revisions", b"skip_revisions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EndMigrationRequest = EndMigrationRequest
+Global___EndMigrationRequest: _TypeAlias = EndMigrationRequest  # noqa: Y015
 
-@typing.final
-class EndMigrationResponse(google.protobuf.message.Message):
+@_typing.final
+class EndMigrationResponse(_message.Message):
     """The cluster serves requests again."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___EndMigrationResponse = EndMigrationResponse
+Global___EndMigrationResponse: _TypeAlias = EndMigrationResponse  # noqa: Y015
 
-@typing.final
-class LoadedEtcdHistory(google.protobuf.message.Message):
+@_typing.final
+class LoadedEtcdHistory(_message.Message):
     """Consecutive revisions of etcd, which clients can read and watch after the migration. The replay
     stops before a revision that is too large for the batch, or does not follow from the loaded rows.
     """
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    EVENTS_FIELD_NUMBER: builtins.int
-    RETAINED_BYTES_FIELD_NUMBER: builtins.int
-    retained_bytes: builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    RETAINED_BYTES_FIELD_NUMBER: _builtins.int
+    retained_bytes: _builtins.int
     """Before the replay, some of the oldest revisions are discarded if the history exceeds this size."""
-    @property
-    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedEtcdRow]:
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedEtcdRow]:
         """All events of the revisions, in order. A deletion has only a key, and its revision as the version."""
 
     def __init__(
         self,
         *,
-        events: collections.abc.Iterable[global___LoadedEtcdRow] | None = ...,
-        retained_bytes: builtins.int = ...,
+        events: _abc.Iterable[Global___LoadedEtcdRow] | None = ...,
+        retained_bytes: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "retained_bytes", b"retained_bytes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "retained_bytes", b"retained_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadedEtcdHistory = LoadedEtcdHistory
+Global___LoadedEtcdHistory: _TypeAlias = LoadedEtcdHistory  # noqa: Y015
 
-@typing.final
-class SetPasswordRequest(google.protobuf.message.Message):
+@_typing.final
+class SetPasswordRequest(_message.Message):
     """Sets a user's password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    BCRYPT_HASH_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    BCRYPT_HASH_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user's name."""
-    bcrypt_hash: builtins.str
+    bcrypt_hash: _builtins.str
     """The password's bcrypt hash, as etcd stores it: `$2a$`, `$2b$` or `$2y$`, with a cost of 4 to 14."""
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        bcrypt_hash: builtins.str = ...,
+        user: _builtins.str = ...,
+        bcrypt_hash: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bcrypt_hash", b"bcrypt_hash", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bcrypt_hash", b"bcrypt_hash", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetPasswordRequest = SetPasswordRequest
+Global___SetPasswordRequest: _TypeAlias = SetPasswordRequest  # noqa: Y015
 
-@typing.final
-class SetPasswordResponse(google.protobuf.message.Message):
+@_typing.final
+class SetPasswordResponse(_message.Message):
     """The result of setting a password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PENDING_FIELD_NUMBER: builtins.int
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    PENDING_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___SetPasswordResponse = SetPasswordResponse
+Global___SetPasswordResponse: _TypeAlias = SetPasswordResponse  # noqa: Y015
 
-@typing.final
-class DeletePasswordRequest(google.protobuf.message.Message):
+@_typing.final
+class DeletePasswordRequest(_message.Message):
     """Removes a user's password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user's name."""
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
+        user: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeletePasswordRequest = DeletePasswordRequest
+Global___DeletePasswordRequest: _TypeAlias = DeletePasswordRequest  # noqa: Y015
 
-@typing.final
-class DeletePasswordResponse(google.protobuf.message.Message):
+@_typing.final
+class DeletePasswordResponse(_message.Message):
     """The result of removing a password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    DELETED_FIELD_NUMBER: builtins.int
-    PENDING_FIELD_NUMBER: builtins.int
-    deleted: builtins.bool
+    DELETED_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
     """Whether the user had a password."""
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        deleted: builtins.bool = ...,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        deleted: _builtins.bool = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___DeletePasswordResponse = DeletePasswordResponse
+Global___DeletePasswordResponse: _TypeAlias = DeletePasswordResponse  # noqa: Y015
 
-@typing.final
-class ListPasswordsRequest(google.protobuf.message.Message):
+@_typing.final
+class ListPasswordsRequest(_message.Message):
     """Requests the users who have a password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListPasswordsRequest = ListPasswordsRequest
+Global___ListPasswordsRequest: _TypeAlias = ListPasswordsRequest  # noqa: Y015
 
-@typing.final
-class ListPasswordsResponse(google.protobuf.message.Message):
+@_typing.final
+class ListPasswordsResponse(_message.Message):
     """The users who have a password."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USERS_FIELD_NUMBER: builtins.int
-    @property
-    def users(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    USERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The users' names, in order."""
 
     def __init__(
         self,
         *,
-        users: collections.abc.Iterable[builtins.str] | None = ...,
+        users: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["users", b"users"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["users", b"users"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListPasswordsResponse = ListPasswordsResponse
+Global___ListPasswordsResponse: _TypeAlias = ListPasswordsResponse  # noqa: Y015
 
-@typing.final
-class GetKeyspaceRequest(google.protobuf.message.Message):
+@_typing.final
+class GetKeyspaceRequest(_message.Message):
     """Requests the mode of the keyspace."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISIONS_FIELD_NUMBER: builtins.int
-    revisions: builtins.bool
+    REVISIONS_FIELD_NUMBER: _builtins.int
+    revisions: _builtins.bool
     """Also return the revisions, which needs a quorum."""
     def __init__(
         self,
         *,
-        revisions: builtins.bool = ...,
+        revisions: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["revisions", b"revisions"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revisions", b"revisions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetKeyspaceRequest = GetKeyspaceRequest
+Global___GetKeyspaceRequest: _TypeAlias = GetKeyspaceRequest  # noqa: Y015
 
-@typing.final
-class GetKeyspaceResponse(google.protobuf.message.Message):
+@_typing.final
+class GetKeyspaceResponse(_message.Message):
     """The mode of the keyspace. The revisions are 0 outside etcd mode, and unless they were requested."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ETCD_MODE_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    COMPACTED_REVISION_FIELD_NUMBER: builtins.int
-    etcd_mode: builtins.bool
+    ETCD_MODE_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
+    etcd_mode: _builtins.bool
     """True if the cluster is in etcd mode."""
-    revision: builtins.int
+    revision: _builtins.int
     """The current revision."""
-    compacted_revision: builtins.int
+    compacted_revision: _builtins.int
     """The oldest readable revision, or 0 if the store was never compacted."""
     def __init__(
         self,
         *,
-        etcd_mode: builtins.bool = ...,
-        revision: builtins.int = ...,
-        compacted_revision: builtins.int = ...,
+        etcd_mode: _builtins.bool = ...,
+        revision: _builtins.int = ...,
+        compacted_revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["compacted_revision", b"compacted_revision", "etcd_mode", b"etcd_mode", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted_revision", b"compacted_revision", "etcd_mode", b"etcd_mode", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetKeyspaceResponse = GetKeyspaceResponse
+Global___GetKeyspaceResponse: _TypeAlias = GetKeyspaceResponse  # noqa: Y015
 
-@typing.final
-class GetKeyHistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class GetKeyHistoryRequest(_message.Message):
     """Requests one page of a key's history."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    MAX_REVISION_FIELD_NUMBER: builtins.int
-    LIMIT_FIELD_NUMBER: builtins.int
-    OMIT_VALUES_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    MAX_REVISION_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    OMIT_VALUES_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The native key, in which each character is one byte of the etcd key."""
-    max_revision: builtins.int
+    max_revision: _builtins.int
     """The newest revision to list. Defaults to the current revision."""
-    limit: builtins.int
+    limit: _builtins.int
     """The maximum number of changes, up to 100. Defaults to 20. A page also ends at about 4 MiB."""
-    omit_values: builtins.bool
+    omit_values: _builtins.bool
     """Omit the values."""
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        max_revision: builtins.int = ...,
-        limit: builtins.int = ...,
-        omit_values: builtins.bool = ...,
+        key: _builtins.str = ...,
+        max_revision: _builtins.int = ...,
+        limit: _builtins.int = ...,
+        omit_values: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key", "limit", b"limit", "max_revision", b"max_revision", "omit_values", b"omit_values"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "limit", b"limit", "max_revision", b"max_revision", "omit_values", b"omit_values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetKeyHistoryRequest = GetKeyHistoryRequest
+Global___GetKeyHistoryRequest: _TypeAlias = GetKeyHistoryRequest  # noqa: Y015
 
-@typing.final
-class GetKeyHistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class GetKeyHistoryResponse(_message.Message):
     """One page of a key's history."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    CHANGES_FIELD_NUMBER: builtins.int
-    NEXT_REVISION_FIELD_NUMBER: builtins.int
-    REVISION_FIELD_NUMBER: builtins.int
-    COMPACTED_REVISION_FIELD_NUMBER: builtins.int
-    next_revision: builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    NEXT_REVISION_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
+    next_revision: _builtins.int
     """The `max_revision` of the next page, or 0 if this is the last page."""
-    revision: builtins.int
+    revision: _builtins.int
     """The store's current revision."""
-    compacted_revision: builtins.int
+    compacted_revision: _builtins.int
     """The oldest readable revision, or 0 if the store was never compacted."""
-    @property
-    def changes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyChange]:
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyChange]:
         """The changes, newest first."""
 
     def __init__(
         self,
         *,
-        changes: collections.abc.Iterable[global___KeyChange] | None = ...,
-        next_revision: builtins.int = ...,
-        revision: builtins.int = ...,
-        compacted_revision: builtins.int = ...,
+        changes: _abc.Iterable[Global___KeyChange] | None = ...,
+        next_revision: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        compacted_revision: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["changes", b"changes", "compacted_revision", b"compacted_revision", "next_revision", b"next_revision", "revision", b"revision"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "compacted_revision", b"compacted_revision", "next_revision", b"next_revision", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetKeyHistoryResponse = GetKeyHistoryResponse
+Global___GetKeyHistoryResponse: _TypeAlias = GetKeyHistoryResponse  # noqa: Y015
 
-@typing.final
-class KeyChange(google.protobuf.message.Message):
+@_typing.final
+class KeyChange(_message.Message):
     """A put or a delete of a key."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: builtins.int
-    WRITES_FIELD_NUMBER: builtins.int
-    LEASE_FIELD_NUMBER: builtins.int
-    VALUE_FIELD_NUMBER: builtins.int
-    revision: builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    WRITES_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
     """The revision of the change."""
-    writes: builtins.int
+    writes: _builtins.int
     """The number of writes since the key was created, which etcd calls its version. 0 for a delete."""
-    lease: builtins.int
+    lease: _builtins.int
     """The key's lease, or 0 if it has none."""
-    value: builtins.bytes
+    value: _builtins.bytes
     """The stored bytes."""
     def __init__(
         self,
         *,
-        revision: builtins.int = ...,
-        writes: builtins.int = ...,
-        lease: builtins.int = ...,
-        value: builtins.bytes = ...,
+        revision: _builtins.int = ...,
+        writes: _builtins.int = ...,
+        lease: _builtins.int = ...,
+        value: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["lease", b"lease", "revision", b"revision", "value", b"value", "writes", b"writes"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "revision", b"revision", "value", b"value", "writes", b"writes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeyChange = KeyChange
+Global___KeyChange: _TypeAlias = KeyChange  # noqa: Y015
 
-@typing.final
-class GetEncryptionRequest(google.protobuf.message.Message):
+@_typing.final
+class GetEncryptionRequest(_message.Message):
     """Requests the state of encryption at rest."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetEncryptionRequest = GetEncryptionRequest
+Global___GetEncryptionRequest: _TypeAlias = GetEncryptionRequest  # noqa: Y015
 
-@typing.final
-class GetEncryptionResponse(google.protobuf.message.Message):
+@_typing.final
+class GetEncryptionResponse(_message.Message):
     """The state of encryption at rest on all nodes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODES_FIELD_NUMBER: builtins.int
-    SILENT_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeEncryption]:
+    NODES_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeEncryption]:
         """The nodes that responded, ordered by id."""
 
-    @property
-    def silent(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SilentNode]:
+    @_builtins.property
+    def silent(self) -> _containers.RepeatedCompositeFieldContainer[Global___SilentNode]:
         """The nodes that did not respond, or that run a release before 0.6.0, ordered by id."""
 
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeySummary]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeySummary]:
         """The keys of the responding nodes, active keys first. Empty if none of those nodes has a key."""
 
     def __init__(
         self,
         *,
-        nodes: collections.abc.Iterable[global___NodeEncryption] | None = ...,
-        silent: collections.abc.Iterable[global___SilentNode] | None = ...,
-        keys: collections.abc.Iterable[global___KeySummary] | None = ...,
+        nodes: _abc.Iterable[Global___NodeEncryption] | None = ...,
+        silent: _abc.Iterable[Global___SilentNode] | None = ...,
+        keys: _abc.Iterable[Global___KeySummary] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["keys", b"keys", "nodes", b"nodes", "silent", b"silent"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "nodes", b"nodes", "silent", b"silent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___GetEncryptionResponse = GetEncryptionResponse
+Global___GetEncryptionResponse: _TypeAlias = GetEncryptionResponse  # noqa: Y015
 
-@typing.final
-class NodeEncryption(google.protobuf.message.Message):
+@_typing.final
+class NodeEncryption(_message.Message):
     """The state of encryption at rest on one node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    NODE_FIELD_NUMBER: builtins.int
-    KEYS_FIELD_NUMBER: builtins.int
-    CONVERTING_FIELD_NUMBER: builtins.int
-    CONVERSION_ERROR_FIELD_NUMBER: builtins.int
-    TLS_REQUIRED_FIELD_NUMBER: builtins.int
-    HAS_UNENCRYPTED_BACKUP_TARGET_FIELD_NUMBER: builtins.int
-    node: builtins.str
+    NODE_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    CONVERTING_FIELD_NUMBER: _builtins.int
+    CONVERSION_ERROR_FIELD_NUMBER: _builtins.int
+    TLS_REQUIRED_FIELD_NUMBER: _builtins.int
+    HAS_UNENCRYPTED_BACKUP_TARGET_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
     """The node's id."""
-    converting: builtins.bool
+    converting: _builtins.bool
     """Whether the node is converting old files to its active key."""
-    conversion_error: builtins.str
+    conversion_error: _builtins.str
     """A human-readable reason why the conversion fails. Empty if there is no known problem."""
-    tls_required: builtins.bool
+    tls_required: _builtins.bool
     """Whether the node accepts only TLS connections."""
-    has_unencrypted_backup_target: builtins.bool
+    has_unencrypted_backup_target: _builtins.bool
     """Whether the node has a `kvstore.backup.url` without a `kvstore.backup.key-file`."""
-    @property
-    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyUsage]:
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyUsage]:
         """The keys that the node is configured with, or that its files use. Empty if encryption is off."""
 
     def __init__(
         self,
         *,
-        node: builtins.str = ...,
-        keys: collections.abc.Iterable[global___KeyUsage] | None = ...,
-        converting: builtins.bool = ...,
-        conversion_error: builtins.str = ...,
-        tls_required: builtins.bool = ...,
-        has_unencrypted_backup_target: builtins.bool = ...,
+        node: _builtins.str = ...,
+        keys: _abc.Iterable[Global___KeyUsage] | None = ...,
+        converting: _builtins.bool = ...,
+        conversion_error: _builtins.str = ...,
+        tls_required: _builtins.bool = ...,
+        has_unencrypted_backup_target: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["conversion_error", b"conversion_error", "converting", b"converting", "has_unencrypted_backup_target", b"has_unencrypted_backup_target", "keys", b"keys", "node", b"node", "tls_required", b"tls_required"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conversion_error", b"conversion_error", "converting", b"converting", "has_unencrypted_backup_target", b"has_unencrypted_backup_target", "keys", b"keys", "node", b"node", "tls_required", b"tls_required"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___NodeEncryption = NodeEncryption
+Global___NodeEncryption: _TypeAlias = NodeEncryption  # noqa: Y015
 
-@typing.final
-class KeyUsage(google.protobuf.message.Message):
+@_typing.final
+class KeyUsage(_message.Message):
     """The use of one encryption key on one node."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    FILE_FIELD_NUMBER: builtins.int
-    ACTIVE_FIELD_NUMBER: builtins.int
-    DATA_BYTES_FIELD_NUMBER: builtins.int
-    COPY_BYTES_FIELD_NUMBER: builtins.int
-    REMOVABLE_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    FILE_FIELD_NUMBER: _builtins.int
+    ACTIVE_FIELD_NUMBER: _builtins.int
+    DATA_BYTES_FIELD_NUMBER: _builtins.int
+    COPY_BYTES_FIELD_NUMBER: _builtins.int
+    REMOVABLE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The key's id of 16 hexadecimal digits, or "plaintext" for unencrypted files."""
-    file: builtins.str
+    file: _builtins.str
     """The key's file. Empty for plaintext, and for a key that is not configured."""
-    active: builtins.bool
+    active: _builtins.bool
     """Whether new files use the key."""
-    data_bytes: builtins.int
+    data_bytes: _builtins.int
     """The bytes in the data directory that use the key."""
-    copy_bytes: builtins.int
+    copy_bytes: _builtins.int
     """The bytes in node copies that use the key."""
-    removable: builtins.bool
+    removable: _builtins.bool
     """Whether the key is configured, and this node needs it for nothing."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        file: builtins.str = ...,
-        active: builtins.bool = ...,
-        data_bytes: builtins.int = ...,
-        copy_bytes: builtins.int = ...,
-        removable: builtins.bool = ...,
+        id: _builtins.str = ...,
+        file: _builtins.str = ...,
+        active: _builtins.bool = ...,
+        data_bytes: _builtins.int = ...,
+        copy_bytes: _builtins.int = ...,
+        removable: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["active", b"active", "copy_bytes", b"copy_bytes", "data_bytes", b"data_bytes", "file", b"file", "id", b"id", "removable", b"removable"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "copy_bytes", b"copy_bytes", "data_bytes", b"data_bytes", "file", b"file", "id", b"id", "removable", b"removable"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeyUsage = KeyUsage
+Global___KeyUsage: _TypeAlias = KeyUsage  # noqa: Y015
 
-@typing.final
-class KeySummary(google.protobuf.message.Message):
+@_typing.final
+class KeySummary(_message.Message):
     """The use of one encryption key on all responding nodes."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    FILES_FIELD_NUMBER: builtins.int
-    DATA_BYTES_FIELD_NUMBER: builtins.int
-    COPY_BYTES_FIELD_NUMBER: builtins.int
-    STATE_FIELD_NUMBER: builtins.int
-    NODES_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    DATA_BYTES_FIELD_NUMBER: _builtins.int
+    COPY_BYTES_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The key's id, as in KeyUsage."""
-    data_bytes: builtins.int
+    data_bytes: _builtins.int
     """The bytes in data directories that use the key."""
-    copy_bytes: builtins.int
+    copy_bytes: _builtins.int
     """The bytes in node copies that use the key."""
-    state: builtins.str
+    state: _builtins.str
     """The first state that applies: active (new files use the key), in_data (a data directory needs
     it), in_copies (a node copy needs it), unknown (not all nodes responded) or removable.
     """
-    @property
-    def files(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The distinct paths from which nodes have read the key."""
 
-    @property
-    def nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The nodes that cause the state active, in_data or in_copies, ordered by id."""
 
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        files: collections.abc.Iterable[builtins.str] | None = ...,
-        data_bytes: builtins.int = ...,
-        copy_bytes: builtins.int = ...,
-        state: builtins.str = ...,
-        nodes: collections.abc.Iterable[builtins.str] | None = ...,
+        id: _builtins.str = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
+        data_bytes: _builtins.int = ...,
+        copy_bytes: _builtins.int = ...,
+        state: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["copy_bytes", b"copy_bytes", "data_bytes", b"data_bytes", "files", b"files", "id", b"id", "nodes", b"nodes", "state", b"state"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copy_bytes", b"copy_bytes", "data_bytes", b"data_bytes", "files", b"files", "id", b"id", "nodes", b"nodes", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___KeySummary = KeySummary
+Global___KeySummary: _TypeAlias = KeySummary  # noqa: Y015
 
-@typing.final
-class RevokeCertificateRequest(google.protobuf.message.Message):
+@_typing.final
+class RevokeCertificateRequest(_message.Message):
     """Identifies a certificate to revoke."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    FORCE_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The certificate's id: the first 32 hexadecimal digits of the SHA-256 of its TBSCertificate, a
     hyphen, and its expiry date in UTC as YYYYMMDD.
     """
-    comment: builtins.str
+    comment: _builtins.str
     """A note for the listing, of at most 128 bytes. Replaces the previous note, unless it is empty."""
-    force: builtins.bool
+    force: _builtins.bool
     """Revoke the certificate even if this request is sent with it."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        comment: builtins.str = ...,
-        force: builtins.bool = ...,
+        id: _builtins.str = ...,
+        comment: _builtins.str = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["comment", b"comment", "force", b"force", "id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["comment", b"comment", "force", b"force", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeCertificateRequest = RevokeCertificateRequest
+Global___RevokeCertificateRequest: _TypeAlias = RevokeCertificateRequest  # noqa: Y015
 
-@typing.final
-class RevokeCertificateResponse(google.protobuf.message.Message):
+@_typing.final
+class RevokeCertificateResponse(_message.Message):
     """The certificate is revoked."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PENDING_FIELD_NUMBER: builtins.int
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    PENDING_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokeCertificateResponse = RevokeCertificateResponse
+Global___RevokeCertificateResponse: _TypeAlias = RevokeCertificateResponse  # noqa: Y015
 
-@typing.final
-class ReinstateCertificateRequest(google.protobuf.message.Message):
+@_typing.final
+class ReinstateCertificateRequest(_message.Message):
     """Identifies a revoked certificate."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The certificate's id."""
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
+        id: _builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReinstateCertificateRequest = ReinstateCertificateRequest
+Global___ReinstateCertificateRequest: _TypeAlias = ReinstateCertificateRequest  # noqa: Y015
 
-@typing.final
-class ReinstateCertificateResponse(google.protobuf.message.Message):
+@_typing.final
+class ReinstateCertificateResponse(_message.Message):
     """The certificate is not revoked."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REINSTATED_FIELD_NUMBER: builtins.int
-    PENDING_FIELD_NUMBER: builtins.int
-    reinstated: builtins.bool
+    REINSTATED_FIELD_NUMBER: _builtins.int
+    PENDING_FIELD_NUMBER: _builtins.int
+    reinstated: _builtins.bool
     """Whether the certificate was revoked."""
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        reinstated: builtins.bool = ...,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        reinstated: _builtins.bool = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending", "reinstated", b"reinstated"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending", "reinstated", b"reinstated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ReinstateCertificateResponse = ReinstateCertificateResponse
+Global___ReinstateCertificateResponse: _TypeAlias = ReinstateCertificateResponse  # noqa: Y015
 
-@typing.final
-class AllowCertificatesRequest(google.protobuf.message.Message):
+@_typing.final
+class AllowCertificatesRequest(_message.Message):
     """Selects the certificates to accept despite a user's cutoff. Set either `id` or `all`."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    ID_FIELD_NUMBER: builtins.int
-    ALL_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    ALL_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user's name."""
-    id: builtins.str
+    id: _builtins.str
     """The id of the certificate to exempt."""
-    all: builtins.bool
+    all: _builtins.bool
     """Remove the cutoff, which makes the user's older certificates valid again."""
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        id: builtins.str = ...,
-        all: builtins.bool = ...,
+        user: _builtins.str = ...,
+        id: _builtins.str = ...,
+        all: _builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["all", b"all", "id", b"id", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all", "id", b"id", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AllowCertificatesRequest = AllowCertificatesRequest
+Global___AllowCertificatesRequest: _TypeAlias = AllowCertificatesRequest  # noqa: Y015
 
-@typing.final
-class AllowCertificatesResponse(google.protobuf.message.Message):
+@_typing.final
+class AllowCertificatesResponse(_message.Message):
     """No cutoff rejects the selected certificates."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PENDING_FIELD_NUMBER: builtins.int
-    @property
-    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    PENDING_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
 
     def __init__(
         self,
         *,
-        pending: collections.abc.Iterable[builtins.str] | None = ...,
+        pending: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["pending", b"pending"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___AllowCertificatesResponse = AllowCertificatesResponse
+Global___AllowCertificatesResponse: _TypeAlias = AllowCertificatesResponse  # noqa: Y015
 
-@typing.final
-class ListCertificateRulesRequest(google.protobuf.message.Message):
+@_typing.final
+class ListCertificateRulesRequest(_message.Message):
     """Requests the rules for client certificates."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListCertificateRulesRequest = ListCertificateRulesRequest
+Global___ListCertificateRulesRequest: _TypeAlias = ListCertificateRulesRequest  # noqa: Y015
 
-@typing.final
-class ListCertificateRulesResponse(google.protobuf.message.Message):
+@_typing.final
+class ListCertificateRulesResponse(_message.Message):
     """The rules for client certificates. Does not include the nodes' revocation list files."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    REVOKED_FIELD_NUMBER: builtins.int
-    CUTOFFS_FIELD_NUMBER: builtins.int
-    @property
-    def revoked(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RevokedCertificate]:
+    REVOKED_FIELD_NUMBER: _builtins.int
+    CUTOFFS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def revoked(self) -> _containers.RepeatedCompositeFieldContainer[Global___RevokedCertificate]:
         """The revoked certificates, ordered by expiry date."""
 
-    @property
-    def cutoffs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CertificateCutoff]:
+    @_builtins.property
+    def cutoffs(self) -> _containers.RepeatedCompositeFieldContainer[Global___CertificateCutoff]:
         """The cutoffs, ordered by user."""
 
     def __init__(
         self,
         *,
-        revoked: collections.abc.Iterable[global___RevokedCertificate] | None = ...,
-        cutoffs: collections.abc.Iterable[global___CertificateCutoff] | None = ...,
+        revoked: _abc.Iterable[Global___RevokedCertificate] | None = ...,
+        cutoffs: _abc.Iterable[Global___CertificateCutoff] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cutoffs", b"cutoffs", "revoked", b"revoked"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cutoffs", b"cutoffs", "revoked", b"revoked"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___ListCertificateRulesResponse = ListCertificateRulesResponse
+Global___ListCertificateRulesResponse: _TypeAlias = ListCertificateRulesResponse  # noqa: Y015
 
-@typing.final
-class RevokedCertificate(google.protobuf.message.Message):
+@_typing.final
+class RevokedCertificate(_message.Message):
     """A revoked certificate."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    ID_FIELD_NUMBER: builtins.int
-    COMMENT_FIELD_NUMBER: builtins.int
-    CHANGED_FIELD_NUMBER: builtins.int
-    id: builtins.str
+    ID_FIELD_NUMBER: _builtins.int
+    COMMENT_FIELD_NUMBER: _builtins.int
+    CHANGED_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
     """The certificate's id."""
-    comment: builtins.str
+    comment: _builtins.str
     """The note that was given with the revocation."""
-    @property
-    def changed(self) -> global___Change:
+    @_builtins.property
+    def changed(self) -> Global___Change:
         """When it was revoked, and by whom."""
 
     def __init__(
         self,
         *,
-        id: builtins.str = ...,
-        comment: builtins.str = ...,
-        changed: global___Change | None = ...,
+        id: _builtins.str = ...,
+        comment: _builtins.str = ...,
+        changed: Global___Change | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["changed", b"changed"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["changed", b"changed", "comment", b"comment", "id", b"id"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed", b"changed", "comment", b"comment", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___RevokedCertificate = RevokedCertificate
+Global___RevokedCertificate: _TypeAlias = RevokedCertificate  # noqa: Y015
 
-@typing.final
-class CertificateCutoff(google.protobuf.message.Message):
+@_typing.final
+class CertificateCutoff(_message.Message):
     """Rejects a user's older certificates. Set by SetUser with `new_certificates`, and by DeleteUser."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    USER_FIELD_NUMBER: builtins.int
-    CUTOFF_MS_FIELD_NUMBER: builtins.int
-    ALLOWED_FIELD_NUMBER: builtins.int
-    user: builtins.str
+    USER_FIELD_NUMBER: _builtins.int
+    CUTOFF_MS_FIELD_NUMBER: _builtins.int
+    ALLOWED_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
     """The user's name."""
-    cutoff_ms: builtins.int
+    cutoff_ms: _builtins.int
     """Certificates that start at or before this time are rejected. In milliseconds since the Unix
     epoch.
     """
-    @property
-    def allowed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+    @_builtins.property
+    def allowed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The ids of the exempt certificates."""
 
     def __init__(
         self,
         *,
-        user: builtins.str = ...,
-        cutoff_ms: builtins.int = ...,
-        allowed: collections.abc.Iterable[builtins.str] | None = ...,
+        user: _builtins.str = ...,
+        cutoff_ms: _builtins.int = ...,
+        allowed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["allowed", b"allowed", "cutoff_ms", b"cutoff_ms", "user", b"user"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "cutoff_ms", b"cutoff_ms", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___CertificateCutoff = CertificateCutoff
+Global___CertificateCutoff: _TypeAlias = CertificateCutoff  # noqa: Y015
 
-@typing.final
-class LoadHistoryPoliciesRequest(google.protobuf.message.Message):
+@_typing.final
+class LoadHistoryPoliciesRequest(_message.Message):
     """The history policies of a backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    POLICIES_FIELD_NUMBER: builtins.int
-    TIME_RECORDS_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    POLICIES_FIELD_NUMBER: _builtins.int
+    TIME_RECORDS_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    time_records: builtins.bytes
+    time_records: _builtins.bytes
     """The clock epochs and the purged prefixes of the history, in the backup's encoding. Needs cluster
     version 7.
     """
-    @property
-    def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedHistoryPolicy]:
+    @_builtins.property
+    def policies(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedHistoryPolicy]:
         """The policies, whose prefixes must not overlap."""
 
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        policies: collections.abc.Iterable[global___LoadedHistoryPolicy] | None = ...,
-        time_records: builtins.bytes = ...,
+        run: _builtins.int = ...,
+        policies: _abc.Iterable[Global___LoadedHistoryPolicy] | None = ...,
+        time_records: _builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["policies", b"policies", "run", b"run", "time_records", b"time_records"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["policies", b"policies", "run", b"run", "time_records", b"time_records"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadHistoryPoliciesRequest = LoadHistoryPoliciesRequest
+Global___LoadHistoryPoliciesRequest: _TypeAlias = LoadHistoryPoliciesRequest  # noqa: Y015
 
-@typing.final
-class LoadedHistoryPolicy(google.protobuf.message.Message):
+@_typing.final
+class LoadedHistoryPolicy(_message.Message):
     """A history policy from a backup."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    PREFIX_FIELD_NUMBER: builtins.int
-    VERSIONS_FIELD_NUMBER: builtins.int
-    KEEP_SECONDS_FIELD_NUMBER: builtins.int
-    COMPLETE_SINCE_MS_FIELD_NUMBER: builtins.int
-    PATTERN_FIELD_NUMBER: builtins.int
-    prefix: builtins.str
+    PREFIX_FIELD_NUMBER: _builtins.int
+    VERSIONS_FIELD_NUMBER: _builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: _builtins.int
+    COMPLETE_SINCE_MS_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    prefix: _builtins.str
     """The prefix of the covered keys."""
-    versions: builtins.int
+    versions: _builtins.int
     """The number of versions that each key keeps."""
-    keep_seconds: builtins.int
+    keep_seconds: _builtins.int
     """How long a replaced version is kept, in seconds."""
-    complete_since_ms: builtins.int
+    complete_since_ms: _builtins.int
     """The time since which the history is complete, in milliseconds since the Unix epoch. Absent if
     the policy was not ready.
     """
-    pattern: builtins.str
+    pattern: _builtins.str
     """The pattern of the covered keys, in place of `prefix`. Needs cluster version 7."""
     def __init__(
         self,
         *,
-        prefix: builtins.str = ...,
-        versions: builtins.int = ...,
-        keep_seconds: builtins.int = ...,
-        complete_since_ms: builtins.int | None = ...,
-        pattern: builtins.str = ...,
+        prefix: _builtins.str = ...,
+        versions: _builtins.int = ...,
+        keep_seconds: _builtins.int = ...,
+        complete_since_ms: _builtins.int | None = ...,
+        pattern: _builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["_complete_since_ms", b"_complete_since_ms"]) -> typing.Literal["complete_since_ms"] | None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__complete_since_ms: _TypeAlias = _typing.Literal["complete_since_ms"]  # noqa: Y015
+    _WhichOneofArgType__complete_since_ms: _TypeAlias = _typing.Literal["_complete_since_ms", b"_complete_since_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__complete_since_ms) -> _WhichOneofReturnType__complete_since_ms | None: ...
 
-global___LoadedHistoryPolicy = LoadedHistoryPolicy
+Global___LoadedHistoryPolicy: _TypeAlias = LoadedHistoryPolicy  # noqa: Y015
 
-@typing.final
-class LoadHistoryPoliciesResponse(google.protobuf.message.Message):
+@_typing.final
+class LoadHistoryPoliciesResponse(_message.Message):
     """All shards have the policies."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadHistoryPoliciesResponse = LoadHistoryPoliciesResponse
+Global___LoadHistoryPoliciesResponse: _TypeAlias = LoadHistoryPoliciesResponse  # noqa: Y015
 
-@typing.final
-class LoadHistoryRequest(google.protobuf.message.Message):
+@_typing.final
+class LoadHistoryRequest(_message.Message):
     """A batch of history records for one slice."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    RUN_FIELD_NUMBER: builtins.int
-    SLICE_FIELD_NUMBER: builtins.int
-    NUMBER_FIELD_NUMBER: builtins.int
-    RECORDS_FIELD_NUMBER: builtins.int
-    run: builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
+    SLICE_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    RECORDS_FIELD_NUMBER: _builtins.int
+    run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
-    slice: builtins.int
+    slice: _builtins.int
     """The slice, from 0."""
-    number: builtins.int
+    number: _builtins.int
     """The batch's sequence number, in the same numbering as the slice's LoadRows batches."""
-    @property
-    def records(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedHistoryRecord]:
+    @_builtins.property
+    def records(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedHistoryRecord]:
         """The records."""
 
     def __init__(
         self,
         *,
-        run: builtins.int = ...,
-        slice: builtins.int = ...,
-        number: builtins.int = ...,
-        records: collections.abc.Iterable[global___LoadedHistoryRecord] | None = ...,
+        run: _builtins.int = ...,
+        slice: _builtins.int = ...,
+        number: _builtins.int = ...,
+        records: _abc.Iterable[Global___LoadedHistoryRecord] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["number", b"number", "records", b"records", "run", b"run", "slice", b"slice"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number", "records", b"records", "run", b"run", "slice", b"slice"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadHistoryRequest = LoadHistoryRequest
+Global___LoadHistoryRequest: _TypeAlias = LoadHistoryRequest  # noqa: Y015
 
-@typing.final
-class LoadedHistoryRecord(google.protobuf.message.Message):
+@_typing.final
+class LoadedHistoryRecord(_message.Message):
     """One version of a key, or the key's timeline, which lists its versions."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
-    KEY_FIELD_NUMBER: builtins.int
-    VERSION_FIELD_NUMBER: builtins.int
-    RECORD_FIELD_NUMBER: builtins.int
-    CLOCK_MS_FIELD_NUMBER: builtins.int
-    key: builtins.str
+    KEY_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    CLOCK_MS_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
     """The key."""
-    version: builtins.int
+    version: _builtins.int
     """The version, or 0 for the timeline."""
-    record: builtins.bytes
+    record: _builtins.bytes
     """The record, in the storage format of the backup."""
-    clock_ms: builtins.int
+    clock_ms: _builtins.int
     """For a timeline, the reading of its shard's clock from which the ages of the versions are
     measured, in milliseconds.
     """
     def __init__(
         self,
         *,
-        key: builtins.str = ...,
-        version: builtins.int = ...,
-        record: builtins.bytes = ...,
-        clock_ms: builtins.int = ...,
+        key: _builtins.str = ...,
+        version: _builtins.int = ...,
+        record: _builtins.bytes = ...,
+        clock_ms: _builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["clock_ms", b"clock_ms", "key", b"key", "record", b"record", "version", b"version"]) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clock_ms", b"clock_ms", "key", b"key", "record", b"record", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadedHistoryRecord = LoadedHistoryRecord
+Global___LoadedHistoryRecord: _TypeAlias = LoadedHistoryRecord  # noqa: Y015
 
-@typing.final
-class LoadHistoryResponse(google.protobuf.message.Message):
+@_typing.final
+class LoadHistoryResponse(_message.Message):
     """The batch is stored."""
 
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+    DESCRIPTOR: _descriptor.Descriptor
 
     def __init__(
         self,
     ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-global___LoadHistoryResponse = LoadHistoryResponse
+Global___LoadHistoryResponse: _TypeAlias = LoadHistoryResponse  # noqa: Y015

@@ -3,159 +3,100 @@
 isort:skip_file
 The administration API. The calls that manage users, roles and tokens also have REST paths."""
 
-import abc
-import collections.abc
-import grpc
-import grpc.aio
-import kvstore.admin.v1.admin_pb2
-import typing
+from collections import abc as _abc
+from grpc import aio as _aio
+from kvstore.admin.v1 import admin_pb2 as _admin_pb2
+import abc as _abc_1
+import grpc as _grpc
+import sys
+import typing as _typing
 
-_T = typing.TypeVar("_T")
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
-class _MaybeAsyncIterator(collections.abc.AsyncIterator[_T], collections.abc.Iterator[_T], metaclass=abc.ABCMeta): ...
+_T = _typing.TypeVar("_T")
 
-class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type: ignore[misc, type-arg]
+class _MaybeAsyncIterator(_abc.AsyncIterator[_T], _abc.Iterator[_T], metaclass=_abc_1.ABCMeta): ...
+
+class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ignore[misc, type-arg]
     ...
+
+GRPC_GENERATED_VERSION: str
+GRPC_VERSION: str
 
 class AdminServiceStub:
     """Inspects and manages a node and its cluster."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    Status: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.StatusRequest,
-        kvstore.admin.v1.admin_pb2.StatusResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> AdminServiceAsyncStub: ...
+    Status: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StatusRequest, _admin_pb2.StatusResponse]
     """Returns the status of this node."""
-
-    Observe: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ObserveRequest,
-        kvstore.admin.v1.admin_pb2.ObserveResponse,
-    ]
+    Observe: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ObserveRequest, _admin_pb2.ObserveResponse]
     """Returns the cluster's alarms and each node's current metrics. The responding node queries all
     other nodes and waits at most one second. Here and in the next two calls, a long round trip to
     a node extends the wait by up to two seconds.
     """
-
-    GetMetricsHistory: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetMetricsHistoryRequest,
-        kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse,
-    ]
+    GetMetricsHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetMetricsHistoryRequest, _admin_pb2.GetMetricsHistoryResponse]
     """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
     history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
     other nodes. Below cluster version 3, all other nodes are listed as silent.
     """
-
-    InspectNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.InspectNodeRequest,
-        kvstore.admin.v1.admin_pb2.InspectNodeResponse,
-    ]
+    InspectNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.InspectNodeRequest, _admin_pb2.InspectNodeResponse]
     """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
     UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
     cluster version 3.
     """
-
-    GetNodeConfig: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetNodeConfigRequest,
-        kvstore.admin.v1.admin_pb2.GetNodeConfigResponse,
-    ]
+    GetNodeConfig: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetNodeConfigRequest, _admin_pb2.GetNodeConfigResponse]
     """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
-
-    ListClusterSlow: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListClusterSlowRequest,
-        kvstore.admin.v1.admin_pb2.ListClusterSlowResponse,
-    ]
+    ListClusterSlow: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListClusterSlowRequest, _admin_pb2.ListClusterSlowResponse]
     """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
     version 3, all other nodes are listed as silent.
     """
-
-    ListNodes: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListNodesRequest,
-        kvstore.admin.v1.admin_pb2.ListNodesResponse,
-    ]
+    ListNodes: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListNodesRequest, _admin_pb2.ListNodesResponse]
     """Lists the nodes of the cluster."""
-
-    AddNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.AddNodeRequest,
-        kvstore.admin.v1.admin_pb2.AddNodeResponse,
-    ]
+    AddNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AddNodeRequest, _admin_pb2.AddNodeResponse]
     """Registers a new node, which joins when it is started, or undoes the drain of an existing
     member. Returns FAILED_PRECONDITION on a standalone node.
     """
-
-    RemoveNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RemoveNodeRequest,
-        kvstore.admin.v1.admin_pb2.RemoveNodeResponse,
-    ]
+    RemoveNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RemoveNodeRequest, _admin_pb2.RemoveNodeResponse]
     """Permanently removes a node from the cluster, after moving its replicas to other nodes. Returns
     once the decision is committed; use ListNodes to follow progress. Returns FAILED_PRECONDITION
     on a standalone node.
     """
-
-    DrainNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DrainNodeRequest,
-        kvstore.admin.v1.admin_pb2.DrainNodeResponse,
-    ]
+    DrainNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DrainNodeRequest, _admin_pb2.DrainNodeResponse]
     """Moves all replicas off a node, which remains a member. Returns once the decision is committed.
     Returns FAILED_PRECONDITION on a standalone node.
     """
-
-    ReplaceNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ReplaceNodeRequest,
-        kvstore.admin.v1.admin_pb2.ReplaceNodeResponse,
-    ]
+    ReplaceNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ReplaceNodeRequest, _admin_pb2.ReplaceNodeResponse]
     """Moves all replicas of a node to a replacement node, and permanently removes the old node.
     Returns once the decision is committed. Returns FAILED_PRECONDITION on a standalone node.
     """
-
-    RenewNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RenewNodeRequest,
-        kvstore.admin.v1.admin_pb2.RenewNodeResponse,
-    ]
+    RenewNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RenewNodeRequest, _admin_pb2.RenewNodeResponse]
     """Lets a node that lost its data directory rejoin under its old id. The next empty node that
     claims the id receives it, and its replicas are rebuilt from other nodes. Returns once the
     decision is committed. Returns FAILED_PRECONDITION if the node was recently active, if a shard
     has no quorum without it, or on a standalone node.
     """
-
-    ListShards: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListShardsRequest,
-        kvstore.admin.v1.admin_pb2.ListShardsResponse,
-    ]
+    ListShards: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListShardsRequest, _admin_pb2.ListShardsResponse]
     """Lists the shards with their leaders, replicas and replica moves in progress."""
-
-    MoveLeader: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.MoveLeaderRequest,
-        kvstore.admin.v1.admin_pb2.MoveLeaderResponse,
-    ]
+    MoveLeader: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MoveLeaderRequest, _admin_pb2.MoveLeaderResponse]
     """Transfers a shard's leadership to another node. Returns FAILED_PRECONDITION on a standalone
     node.
     """
-
-    GetClusterSettings: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetClusterSettingsRequest,
-        kvstore.admin.v1.admin_pb2.GetClusterSettingsResponse,
-    ]
+    GetClusterSettings: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetClusterSettingsRequest, _admin_pb2.GetClusterSettingsResponse]
     """Returns the cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node."""
-
-    UpdateClusterSettings: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.UpdateClusterSettingsRequest,
-        kvstore.admin.v1.admin_pb2.UpdateClusterSettingsResponse,
-    ]
+    UpdateClusterSettings: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UpdateClusterSettingsRequest, _admin_pb2.UpdateClusterSettingsResponse]
     """Changes cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node."""
-
-    FinishUpgrade: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.FinishUpgradeRequest,
-        kvstore.admin.v1.admin_pb2.FinishUpgradeResponse,
-    ]
+    FinishUpgrade: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FinishUpgradeRequest, _admin_pb2.FinishUpgradeResponse]
     """Raises the cluster version to the newest version that all nodes support. After that, nodes that
     run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
     some nodes run an older release than others.
     """
-
-    SplitCluster: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SplitClusterRequest,
-        kvstore.admin.v1.admin_pb2.SplitClusterResponse,
-    ]
+    SplitCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SplitClusterRequest, _admin_pb2.SplitClusterResponse]
     """Changes the shard count, up or down, by copying all data into new shards and then switching to
     them. Returns immediately. GetClusterHealth reports the progress, and the same request with
     `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
@@ -163,351 +104,170 @@ class AdminServiceStub:
     contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
     into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
     """
-
-    StartCheck: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.StartCheckRequest,
-        kvstore.admin.v1.admin_pb2.StartCheckResponse,
-    ]
+    StartCheck: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartCheckRequest, _admin_pb2.StartCheckResponse]
     """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
     their block checksums. Replicas that differ from the majority or are corrupt are replaced.
     Returns immediately; poll GetCheck for the results. If the same check is already running on this
     node, returns that one. FAILED_PRECONDITION below cluster version 3.
     """
-
-    GetCheck: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetCheckRequest,
-        kvstore.admin.v1.admin_pb2.GetCheckResponse,
-    ]
+    GetCheck: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetCheckRequest, _admin_pb2.GetCheckResponse]
     """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
     the coordinating node has restarted, or has started four newer checks.
     """
-
-    Compact: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CompactRequest,
-        kvstore.admin.v1.admin_pb2.CompactResponse,
-    ]
+    Compact: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CompactRequest, _admin_pb2.CompactResponse]
     """Compacts storage to reclaim the space of deleted and expired keys. Returns when the compaction
     has finished.
     """
-
-    Flush: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.FlushRequest,
-        kvstore.admin.v1.admin_pb2.FlushResponse,
-    ]
+    Flush: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FlushRequest, _admin_pb2.FlushResponse]
     """Flushes the storage engine's memtables to SSTables. Writes do not need this call to be durable."""
-
-    GetConfig: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetConfigRequest,
-        kvstore.admin.v1.admin_pb2.GetConfigResponse,
-    ]
+    GetConfig: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetConfigRequest, _admin_pb2.GetConfigResponse]
     """Returns the effective configuration and the source of each value. Secrets are masked."""
-
-    CreateBackup: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CreateBackupRequest,
-        kvstore.admin.v1.admin_pb2.CreateBackupResponse,
-    ]
+    CreateBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateBackupRequest, _admin_pb2.CreateBackupResponse]
     """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
     directory (`kvstore.backup.dir`).
     """
-
-    ListBackups: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListBackupsRequest,
-        kvstore.admin.v1.admin_pb2.ListBackupsResponse,
-    ]
+    ListBackups: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBackupsRequest, _admin_pb2.ListBackupsResponse]
     """Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
     backup and last failure. Cheap to poll: changes that other programs make to the target appear
     within 10 seconds. Without a quorum, the running backup and the failure may be stale.
     """
-
-    StartBackup: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.StartBackupRequest,
-        kvstore.admin.v1.admin_pb2.StartBackupResponse,
-    ]
+    StartBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.StartBackupResponse]
     """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
     for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
     running nodes can use the same target, during a restore, and below cluster version 3.
     """
-
-    BeginBackup: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.BeginBackupRequest,
-        kvstore.admin.v1.admin_pb2.BeginBackupResponse,
-    ]
+    BeginBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BeginBackupRequest, _admin_pb2.BeginBackupResponse]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
     EndBackup, or until it has not been read for 10 minutes.
     """
-
-    ReadBackup: grpc.UnaryStreamMultiCallable[
-        kvstore.admin.v1.admin_pb2.ReadBackupRequest,
-        kvstore.admin.v1.admin_pb2.ReadBackupResponse,
-    ]
+    ReadBackup: _grpc.UnaryStreamMultiCallable[_admin_pb2.ReadBackupRequest, _admin_pb2.ReadBackupResponse]
     """Streams a file of a backup snapshot, from an offset to its end. Any node serves this call."""
-
-    VerifyBackupFile: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.VerifyBackupFileRequest,
-        kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse,
-    ]
+    VerifyBackupFile: _grpc.UnaryUnaryMultiCallable[_admin_pb2.VerifyBackupFileRequest, _admin_pb2.VerifyBackupFileResponse]
     """Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
     its replica, and later snapshots use another replica.
     """
-
-    EndBackup: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EndBackupRequest,
-        kvstore.admin.v1.admin_pb2.EndBackupResponse,
-    ]
+    EndBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.EndBackupRequest, _admin_pb2.EndBackupResponse]
     """Releases a backup snapshot, so that the nodes can delete its files."""
-
-    BeginRestore: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.BeginRestoreRequest,
-        kvstore.admin.v1.admin_pb2.BeginRestoreResponse,
-    ]
+    BeginRestore: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BeginRestoreRequest, _admin_pb2.BeginRestoreResponse]
     """Puts an empty cluster into restore mode, or resumes an interrupted restore of the same backup.
     Returns FAILED_PRECONDITION if the cluster contains keys.
     """
-
-    LoadRows: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadRowsRequest,
-        kvstore.admin.v1.admin_pb2.LoadRowsResponse,
-    ]
+    LoadRows: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LoadRowsRequest, _admin_pb2.LoadRowsResponse]
     """Stores a batch of restored rows with their original versions. Resending a batch has no effect."""
-
-    LoadRequestIds: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadRequestIdsRequest,
-        kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse,
-    ]
+    LoadRequestIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LoadRequestIdsRequest, _admin_pb2.LoadRequestIdsResponse]
     """Stores the request ids of a backup, so that a write retried after the restore is applied only
     once. Resending a batch has no effect. Releases that do not restore request ids return
     UNIMPLEMENTED.
     """
-
-    EndRestore: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EndRestoreRequest,
-        kvstore.admin.v1.admin_pb2.EndRestoreResponse,
-    ]
+    EndRestore: _grpc.UnaryUnaryMultiCallable[_admin_pb2.EndRestoreRequest, _admin_pb2.EndRestoreResponse]
     """Finishes a restore, after which the cluster serves requests again."""
-
-    RestoreMetadata: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RestoreMetadataRequest,
-        kvstore.admin.v1.admin_pb2.RestoreMetadataResponse,
-    ]
+    RestoreMetadata: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RestoreMetadataRequest, _admin_pb2.RestoreMetadataResponse]
     """Restores the users and the backup schedule of a backup, and optionally finishes a restore.
     Repeating the call has no further effect.
     """
-
-    ListSlow: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListSlowRequest,
-        kvstore.admin.v1.admin_pb2.ListSlowResponse,
-    ]
+    ListSlow: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListSlowRequest, _admin_pb2.ListSlowResponse]
     """Lists the slowest calls of the last hour on this node, with their keys."""
-
-    Echo: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EchoRequest,
-        kvstore.admin.v1.admin_pb2.EchoResponse,
-    ]
+    Echo: _grpc.UnaryUnaryMultiCallable[_admin_pb2.EchoRequest, _admin_pb2.EchoResponse]
     """Returns the payload unchanged. `kvstore bench --echo` uses it to measure the maximum throughput
     of unary calls.
     """
-
-    EchoStream: grpc.StreamStreamMultiCallable[
-        kvstore.admin.v1.admin_pb2.EchoStreamRequest,
-        kvstore.admin.v1.admin_pb2.EchoStreamResponse,
-    ]
+    EchoStream: _grpc.StreamStreamMultiCallable[_admin_pb2.EchoStreamRequest, _admin_pb2.EchoStreamResponse]
     """The streaming version of Echo."""
-
-    WhoAmI: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.WhoAmIRequest,
-        kvstore.admin.v1.admin_pb2.WhoAmIResponse,
-    ]
+    WhoAmI: _grpc.UnaryUnaryMultiCallable[_admin_pb2.WhoAmIRequest, _admin_pb2.WhoAmIResponse]
     """Returns the client's identity and permissions."""
-
-    GetAccess: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetAccessRequest,
-        kvstore.admin.v1.admin_pb2.GetAccessResponse,
-    ]
+    GetAccess: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetAccessRequest, _admin_pb2.GetAccessResponse]
     """Lists roles, users and tokens. The response contains no secrets.
 
     SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
     the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
     fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
     """
-
-    SetRole: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetRoleRequest,
-        kvstore.admin.v1.admin_pb2.SetRoleResponse,
-    ]
+    SetRole: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetRoleRequest, _admin_pb2.SetRoleResponse]
     """Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
     including on open streams.
     """
-
-    DeleteRole: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeleteRoleRequest,
-        kvstore.admin.v1.admin_pb2.DeleteRoleResponse,
-    ]
+    DeleteRole: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteRoleRequest, _admin_pb2.DeleteRoleResponse]
     """Deletes a role. The role must not be assigned to any user."""
-
-    SetUser: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetUserRequest,
-        kvstore.admin.v1.admin_pb2.SetUserResponse,
-    ]
+    SetUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetUserRequest, _admin_pb2.SetUserResponse]
     """Creates or updates a user."""
-
-    DeleteUser: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeleteUserRequest,
-        kvstore.admin.v1.admin_pb2.DeleteUserResponse,
-    ]
+    DeleteUser: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteUserRequest, _admin_pb2.DeleteUserResponse]
     """Deletes a user and the user's tokens, and revokes the user's certificates."""
-
-    AddToken: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.AddTokenRequest,
-        kvstore.admin.v1.admin_pb2.AddTokenResponse,
-    ]
+    AddToken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AddTokenRequest, _admin_pb2.AddTokenResponse]
     """Adds an access token to a user. The client generates the token and sends only its hash. The
     call is idempotent.
     """
-
-    DeleteToken: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeleteTokenRequest,
-        kvstore.admin.v1.admin_pb2.DeleteTokenResponse,
-    ]
+    DeleteToken: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteTokenRequest, _admin_pb2.DeleteTokenResponse]
     """Revokes a token."""
 
-class AdminServiceAsyncStub:
+@_typing.type_check_only
+class AdminServiceAsyncStub(AdminServiceStub):
     """Inspects and manages a node and its cluster."""
 
-    Status: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.StatusRequest,
-        kvstore.admin.v1.admin_pb2.StatusResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Status: _aio.UnaryUnaryMultiCallable[_admin_pb2.StatusRequest, _admin_pb2.StatusResponse]  # type: ignore[assignment]
     """Returns the status of this node."""
-
-    Observe: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ObserveRequest,
-        kvstore.admin.v1.admin_pb2.ObserveResponse,
-    ]
+    Observe: _aio.UnaryUnaryMultiCallable[_admin_pb2.ObserveRequest, _admin_pb2.ObserveResponse]  # type: ignore[assignment]
     """Returns the cluster's alarms and each node's current metrics. The responding node queries all
     other nodes and waits at most one second. Here and in the next two calls, a long round trip to
     a node extends the wait by up to two seconds.
     """
-
-    GetMetricsHistory: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetMetricsHistoryRequest,
-        kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse,
-    ]
+    GetMetricsHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetMetricsHistoryRequest, _admin_pb2.GetMetricsHistoryResponse]  # type: ignore[assignment]
     """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
     history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
     other nodes. Below cluster version 3, all other nodes are listed as silent.
     """
-
-    InspectNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.InspectNodeRequest,
-        kvstore.admin.v1.admin_pb2.InspectNodeResponse,
-    ]
+    InspectNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.InspectNodeRequest, _admin_pb2.InspectNodeResponse]  # type: ignore[assignment]
     """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
     UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
     cluster version 3.
     """
-
-    GetNodeConfig: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetNodeConfigRequest,
-        kvstore.admin.v1.admin_pb2.GetNodeConfigResponse,
-    ]
+    GetNodeConfig: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetNodeConfigRequest, _admin_pb2.GetNodeConfigResponse]  # type: ignore[assignment]
     """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
-
-    ListClusterSlow: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListClusterSlowRequest,
-        kvstore.admin.v1.admin_pb2.ListClusterSlowResponse,
-    ]
+    ListClusterSlow: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListClusterSlowRequest, _admin_pb2.ListClusterSlowResponse]  # type: ignore[assignment]
     """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
     version 3, all other nodes are listed as silent.
     """
-
-    ListNodes: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListNodesRequest,
-        kvstore.admin.v1.admin_pb2.ListNodesResponse,
-    ]
+    ListNodes: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListNodesRequest, _admin_pb2.ListNodesResponse]  # type: ignore[assignment]
     """Lists the nodes of the cluster."""
-
-    AddNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.AddNodeRequest,
-        kvstore.admin.v1.admin_pb2.AddNodeResponse,
-    ]
+    AddNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.AddNodeRequest, _admin_pb2.AddNodeResponse]  # type: ignore[assignment]
     """Registers a new node, which joins when it is started, or undoes the drain of an existing
     member. Returns FAILED_PRECONDITION on a standalone node.
     """
-
-    RemoveNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RemoveNodeRequest,
-        kvstore.admin.v1.admin_pb2.RemoveNodeResponse,
-    ]
+    RemoveNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.RemoveNodeRequest, _admin_pb2.RemoveNodeResponse]  # type: ignore[assignment]
     """Permanently removes a node from the cluster, after moving its replicas to other nodes. Returns
     once the decision is committed; use ListNodes to follow progress. Returns FAILED_PRECONDITION
     on a standalone node.
     """
-
-    DrainNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DrainNodeRequest,
-        kvstore.admin.v1.admin_pb2.DrainNodeResponse,
-    ]
+    DrainNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.DrainNodeRequest, _admin_pb2.DrainNodeResponse]  # type: ignore[assignment]
     """Moves all replicas off a node, which remains a member. Returns once the decision is committed.
     Returns FAILED_PRECONDITION on a standalone node.
     """
-
-    ReplaceNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ReplaceNodeRequest,
-        kvstore.admin.v1.admin_pb2.ReplaceNodeResponse,
-    ]
+    ReplaceNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.ReplaceNodeRequest, _admin_pb2.ReplaceNodeResponse]  # type: ignore[assignment]
     """Moves all replicas of a node to a replacement node, and permanently removes the old node.
     Returns once the decision is committed. Returns FAILED_PRECONDITION on a standalone node.
     """
-
-    RenewNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RenewNodeRequest,
-        kvstore.admin.v1.admin_pb2.RenewNodeResponse,
-    ]
+    RenewNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.RenewNodeRequest, _admin_pb2.RenewNodeResponse]  # type: ignore[assignment]
     """Lets a node that lost its data directory rejoin under its old id. The next empty node that
     claims the id receives it, and its replicas are rebuilt from other nodes. Returns once the
     decision is committed. Returns FAILED_PRECONDITION if the node was recently active, if a shard
     has no quorum without it, or on a standalone node.
     """
-
-    ListShards: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListShardsRequest,
-        kvstore.admin.v1.admin_pb2.ListShardsResponse,
-    ]
+    ListShards: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListShardsRequest, _admin_pb2.ListShardsResponse]  # type: ignore[assignment]
     """Lists the shards with their leaders, replicas and replica moves in progress."""
-
-    MoveLeader: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.MoveLeaderRequest,
-        kvstore.admin.v1.admin_pb2.MoveLeaderResponse,
-    ]
+    MoveLeader: _aio.UnaryUnaryMultiCallable[_admin_pb2.MoveLeaderRequest, _admin_pb2.MoveLeaderResponse]  # type: ignore[assignment]
     """Transfers a shard's leadership to another node. Returns FAILED_PRECONDITION on a standalone
     node.
     """
-
-    GetClusterSettings: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetClusterSettingsRequest,
-        kvstore.admin.v1.admin_pb2.GetClusterSettingsResponse,
-    ]
+    GetClusterSettings: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetClusterSettingsRequest, _admin_pb2.GetClusterSettingsResponse]  # type: ignore[assignment]
     """Returns the cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node."""
-
-    UpdateClusterSettings: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.UpdateClusterSettingsRequest,
-        kvstore.admin.v1.admin_pb2.UpdateClusterSettingsResponse,
-    ]
+    UpdateClusterSettings: _aio.UnaryUnaryMultiCallable[_admin_pb2.UpdateClusterSettingsRequest, _admin_pb2.UpdateClusterSettingsResponse]  # type: ignore[assignment]
     """Changes cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node."""
-
-    FinishUpgrade: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.FinishUpgradeRequest,
-        kvstore.admin.v1.admin_pb2.FinishUpgradeResponse,
-    ]
+    FinishUpgrade: _aio.UnaryUnaryMultiCallable[_admin_pb2.FinishUpgradeRequest, _admin_pb2.FinishUpgradeResponse]  # type: ignore[assignment]
     """Raises the cluster version to the newest version that all nodes support. After that, nodes that
     run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
     some nodes run an older release than others.
     """
-
-    SplitCluster: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SplitClusterRequest,
-        kvstore.admin.v1.admin_pb2.SplitClusterResponse,
-    ]
+    SplitCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.SplitClusterRequest, _admin_pb2.SplitClusterResponse]  # type: ignore[assignment]
     """Changes the shard count, up or down, by copying all data into new shards and then switching to
     them. Returns immediately. GetClusterHealth reports the progress, and the same request with
     `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
@@ -515,387 +275,275 @@ class AdminServiceAsyncStub:
     contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
     into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
     """
-
-    StartCheck: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.StartCheckRequest,
-        kvstore.admin.v1.admin_pb2.StartCheckResponse,
-    ]
+    StartCheck: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartCheckRequest, _admin_pb2.StartCheckResponse]  # type: ignore[assignment]
     """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
     their block checksums. Replicas that differ from the majority or are corrupt are replaced.
     Returns immediately; poll GetCheck for the results. If the same check is already running on this
     node, returns that one. FAILED_PRECONDITION below cluster version 3.
     """
-
-    GetCheck: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetCheckRequest,
-        kvstore.admin.v1.admin_pb2.GetCheckResponse,
-    ]
+    GetCheck: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetCheckRequest, _admin_pb2.GetCheckResponse]  # type: ignore[assignment]
     """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
     the coordinating node has restarted, or has started four newer checks.
     """
-
-    Compact: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CompactRequest,
-        kvstore.admin.v1.admin_pb2.CompactResponse,
-    ]
+    Compact: _aio.UnaryUnaryMultiCallable[_admin_pb2.CompactRequest, _admin_pb2.CompactResponse]  # type: ignore[assignment]
     """Compacts storage to reclaim the space of deleted and expired keys. Returns when the compaction
     has finished.
     """
-
-    Flush: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.FlushRequest,
-        kvstore.admin.v1.admin_pb2.FlushResponse,
-    ]
+    Flush: _aio.UnaryUnaryMultiCallable[_admin_pb2.FlushRequest, _admin_pb2.FlushResponse]  # type: ignore[assignment]
     """Flushes the storage engine's memtables to SSTables. Writes do not need this call to be durable."""
-
-    GetConfig: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetConfigRequest,
-        kvstore.admin.v1.admin_pb2.GetConfigResponse,
-    ]
+    GetConfig: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetConfigRequest, _admin_pb2.GetConfigResponse]  # type: ignore[assignment]
     """Returns the effective configuration and the source of each value. Secrets are masked."""
-
-    CreateBackup: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CreateBackupRequest,
-        kvstore.admin.v1.admin_pb2.CreateBackupResponse,
-    ]
+    CreateBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateBackupRequest, _admin_pb2.CreateBackupResponse]  # type: ignore[assignment]
     """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
     directory (`kvstore.backup.dir`).
     """
-
-    ListBackups: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListBackupsRequest,
-        kvstore.admin.v1.admin_pb2.ListBackupsResponse,
-    ]
+    ListBackups: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBackupsRequest, _admin_pb2.ListBackupsResponse]  # type: ignore[assignment]
     """Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
     backup and last failure. Cheap to poll: changes that other programs make to the target appear
     within 10 seconds. Without a quorum, the running backup and the failure may be stale.
     """
-
-    StartBackup: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.StartBackupRequest,
-        kvstore.admin.v1.admin_pb2.StartBackupResponse,
-    ]
+    StartBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.StartBackupResponse]  # type: ignore[assignment]
     """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
     for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
     running nodes can use the same target, during a restore, and below cluster version 3.
     """
-
-    BeginBackup: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.BeginBackupRequest,
-        kvstore.admin.v1.admin_pb2.BeginBackupResponse,
-    ]
+    BeginBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.BeginBackupRequest, _admin_pb2.BeginBackupResponse]  # type: ignore[assignment]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
     EndBackup, or until it has not been read for 10 minutes.
     """
-
-    ReadBackup: grpc.aio.UnaryStreamMultiCallable[
-        kvstore.admin.v1.admin_pb2.ReadBackupRequest,
-        kvstore.admin.v1.admin_pb2.ReadBackupResponse,
-    ]
+    ReadBackup: _aio.UnaryStreamMultiCallable[_admin_pb2.ReadBackupRequest, _admin_pb2.ReadBackupResponse]  # type: ignore[assignment]
     """Streams a file of a backup snapshot, from an offset to its end. Any node serves this call."""
-
-    VerifyBackupFile: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.VerifyBackupFileRequest,
-        kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse,
-    ]
+    VerifyBackupFile: _aio.UnaryUnaryMultiCallable[_admin_pb2.VerifyBackupFileRequest, _admin_pb2.VerifyBackupFileResponse]  # type: ignore[assignment]
     """Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
     its replica, and later snapshots use another replica.
     """
-
-    EndBackup: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EndBackupRequest,
-        kvstore.admin.v1.admin_pb2.EndBackupResponse,
-    ]
+    EndBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.EndBackupRequest, _admin_pb2.EndBackupResponse]  # type: ignore[assignment]
     """Releases a backup snapshot, so that the nodes can delete its files."""
-
-    BeginRestore: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.BeginRestoreRequest,
-        kvstore.admin.v1.admin_pb2.BeginRestoreResponse,
-    ]
+    BeginRestore: _aio.UnaryUnaryMultiCallable[_admin_pb2.BeginRestoreRequest, _admin_pb2.BeginRestoreResponse]  # type: ignore[assignment]
     """Puts an empty cluster into restore mode, or resumes an interrupted restore of the same backup.
     Returns FAILED_PRECONDITION if the cluster contains keys.
     """
-
-    LoadRows: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadRowsRequest,
-        kvstore.admin.v1.admin_pb2.LoadRowsResponse,
-    ]
+    LoadRows: _aio.UnaryUnaryMultiCallable[_admin_pb2.LoadRowsRequest, _admin_pb2.LoadRowsResponse]  # type: ignore[assignment]
     """Stores a batch of restored rows with their original versions. Resending a batch has no effect."""
-
-    LoadRequestIds: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadRequestIdsRequest,
-        kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse,
-    ]
+    LoadRequestIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.LoadRequestIdsRequest, _admin_pb2.LoadRequestIdsResponse]  # type: ignore[assignment]
     """Stores the request ids of a backup, so that a write retried after the restore is applied only
     once. Resending a batch has no effect. Releases that do not restore request ids return
     UNIMPLEMENTED.
     """
-
-    EndRestore: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EndRestoreRequest,
-        kvstore.admin.v1.admin_pb2.EndRestoreResponse,
-    ]
+    EndRestore: _aio.UnaryUnaryMultiCallable[_admin_pb2.EndRestoreRequest, _admin_pb2.EndRestoreResponse]  # type: ignore[assignment]
     """Finishes a restore, after which the cluster serves requests again."""
-
-    RestoreMetadata: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RestoreMetadataRequest,
-        kvstore.admin.v1.admin_pb2.RestoreMetadataResponse,
-    ]
+    RestoreMetadata: _aio.UnaryUnaryMultiCallable[_admin_pb2.RestoreMetadataRequest, _admin_pb2.RestoreMetadataResponse]  # type: ignore[assignment]
     """Restores the users and the backup schedule of a backup, and optionally finishes a restore.
     Repeating the call has no further effect.
     """
-
-    ListSlow: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListSlowRequest,
-        kvstore.admin.v1.admin_pb2.ListSlowResponse,
-    ]
+    ListSlow: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListSlowRequest, _admin_pb2.ListSlowResponse]  # type: ignore[assignment]
     """Lists the slowest calls of the last hour on this node, with their keys."""
-
-    Echo: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EchoRequest,
-        kvstore.admin.v1.admin_pb2.EchoResponse,
-    ]
+    Echo: _aio.UnaryUnaryMultiCallable[_admin_pb2.EchoRequest, _admin_pb2.EchoResponse]  # type: ignore[assignment]
     """Returns the payload unchanged. `kvstore bench --echo` uses it to measure the maximum throughput
     of unary calls.
     """
-
-    EchoStream: grpc.aio.StreamStreamMultiCallable[
-        kvstore.admin.v1.admin_pb2.EchoStreamRequest,
-        kvstore.admin.v1.admin_pb2.EchoStreamResponse,
-    ]
+    EchoStream: _aio.StreamStreamMultiCallable[_admin_pb2.EchoStreamRequest, _admin_pb2.EchoStreamResponse]  # type: ignore[assignment]
     """The streaming version of Echo."""
-
-    WhoAmI: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.WhoAmIRequest,
-        kvstore.admin.v1.admin_pb2.WhoAmIResponse,
-    ]
+    WhoAmI: _aio.UnaryUnaryMultiCallable[_admin_pb2.WhoAmIRequest, _admin_pb2.WhoAmIResponse]  # type: ignore[assignment]
     """Returns the client's identity and permissions."""
-
-    GetAccess: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetAccessRequest,
-        kvstore.admin.v1.admin_pb2.GetAccessResponse,
-    ]
+    GetAccess: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetAccessRequest, _admin_pb2.GetAccessResponse]  # type: ignore[assignment]
     """Lists roles, users and tokens. The response contains no secrets.
 
     SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
     the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
     fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
     """
-
-    SetRole: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetRoleRequest,
-        kvstore.admin.v1.admin_pb2.SetRoleResponse,
-    ]
+    SetRole: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetRoleRequest, _admin_pb2.SetRoleResponse]  # type: ignore[assignment]
     """Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
     including on open streams.
     """
-
-    DeleteRole: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeleteRoleRequest,
-        kvstore.admin.v1.admin_pb2.DeleteRoleResponse,
-    ]
+    DeleteRole: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteRoleRequest, _admin_pb2.DeleteRoleResponse]  # type: ignore[assignment]
     """Deletes a role. The role must not be assigned to any user."""
-
-    SetUser: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetUserRequest,
-        kvstore.admin.v1.admin_pb2.SetUserResponse,
-    ]
+    SetUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetUserRequest, _admin_pb2.SetUserResponse]  # type: ignore[assignment]
     """Creates or updates a user."""
-
-    DeleteUser: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeleteUserRequest,
-        kvstore.admin.v1.admin_pb2.DeleteUserResponse,
-    ]
+    DeleteUser: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteUserRequest, _admin_pb2.DeleteUserResponse]  # type: ignore[assignment]
     """Deletes a user and the user's tokens, and revokes the user's certificates."""
-
-    AddToken: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.AddTokenRequest,
-        kvstore.admin.v1.admin_pb2.AddTokenResponse,
-    ]
+    AddToken: _aio.UnaryUnaryMultiCallable[_admin_pb2.AddTokenRequest, _admin_pb2.AddTokenResponse]  # type: ignore[assignment]
     """Adds an access token to a user. The client generates the token and sends only its hash. The
     call is idempotent.
     """
-
-    DeleteToken: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeleteTokenRequest,
-        kvstore.admin.v1.admin_pb2.DeleteTokenResponse,
-    ]
+    DeleteToken: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteTokenRequest, _admin_pb2.DeleteTokenResponse]  # type: ignore[assignment]
     """Revokes a token."""
 
-class AdminServiceServicer(metaclass=abc.ABCMeta):
+class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
     """Inspects and manages a node and its cluster."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Status(
         self,
-        request: kvstore.admin.v1.admin_pb2.StatusRequest,
+        request: _admin_pb2.StatusRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.StatusResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.StatusResponse]]:
+    ) -> _typing.Union[_admin_pb2.StatusResponse, _abc.Awaitable[_admin_pb2.StatusResponse]]:
         """Returns the status of this node."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Observe(
         self,
-        request: kvstore.admin.v1.admin_pb2.ObserveRequest,
+        request: _admin_pb2.ObserveRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ObserveResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ObserveResponse]]:
+    ) -> _typing.Union[_admin_pb2.ObserveResponse, _abc.Awaitable[_admin_pb2.ObserveResponse]]:
         """Returns the cluster's alarms and each node's current metrics. The responding node queries all
         other nodes and waits at most one second. Here and in the next two calls, a long round trip to
         a node extends the wait by up to two seconds.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetMetricsHistory(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetMetricsHistoryRequest,
+        request: _admin_pb2.GetMetricsHistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetMetricsHistoryResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetMetricsHistoryResponse, _abc.Awaitable[_admin_pb2.GetMetricsHistoryResponse]]:
         """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
         history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
         other nodes. Below cluster version 3, all other nodes are listed as silent.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def InspectNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.InspectNodeRequest,
+        request: _admin_pb2.InspectNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.InspectNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.InspectNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.InspectNodeResponse, _abc.Awaitable[_admin_pb2.InspectNodeResponse]]:
         """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
         UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
         cluster version 3.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetNodeConfig(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetNodeConfigRequest,
+        request: _admin_pb2.GetNodeConfigRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetNodeConfigResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetNodeConfigResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetNodeConfigResponse, _abc.Awaitable[_admin_pb2.GetNodeConfigResponse]]:
         """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListClusterSlow(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListClusterSlowRequest,
+        request: _admin_pb2.ListClusterSlowRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListClusterSlowResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListClusterSlowResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListClusterSlowResponse, _abc.Awaitable[_admin_pb2.ListClusterSlowResponse]]:
         """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
         version 3, all other nodes are listed as silent.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListNodes(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListNodesRequest,
+        request: _admin_pb2.ListNodesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListNodesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListNodesResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListNodesResponse, _abc.Awaitable[_admin_pb2.ListNodesResponse]]:
         """Lists the nodes of the cluster."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AddNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.AddNodeRequest,
+        request: _admin_pb2.AddNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.AddNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.AddNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.AddNodeResponse, _abc.Awaitable[_admin_pb2.AddNodeResponse]]:
         """Registers a new node, which joins when it is started, or undoes the drain of an existing
         member. Returns FAILED_PRECONDITION on a standalone node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RemoveNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.RemoveNodeRequest,
+        request: _admin_pb2.RemoveNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RemoveNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RemoveNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.RemoveNodeResponse, _abc.Awaitable[_admin_pb2.RemoveNodeResponse]]:
         """Permanently removes a node from the cluster, after moving its replicas to other nodes. Returns
         once the decision is committed; use ListNodes to follow progress. Returns FAILED_PRECONDITION
         on a standalone node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DrainNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.DrainNodeRequest,
+        request: _admin_pb2.DrainNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.DrainNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.DrainNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.DrainNodeResponse, _abc.Awaitable[_admin_pb2.DrainNodeResponse]]:
         """Moves all replicas off a node, which remains a member. Returns once the decision is committed.
         Returns FAILED_PRECONDITION on a standalone node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReplaceNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.ReplaceNodeRequest,
+        request: _admin_pb2.ReplaceNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ReplaceNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ReplaceNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.ReplaceNodeResponse, _abc.Awaitable[_admin_pb2.ReplaceNodeResponse]]:
         """Moves all replicas of a node to a replacement node, and permanently removes the old node.
         Returns once the decision is committed. Returns FAILED_PRECONDITION on a standalone node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RenewNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.RenewNodeRequest,
+        request: _admin_pb2.RenewNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RenewNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RenewNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.RenewNodeResponse, _abc.Awaitable[_admin_pb2.RenewNodeResponse]]:
         """Lets a node that lost its data directory rejoin under its old id. The next empty node that
         claims the id receives it, and its replicas are rebuilt from other nodes. Returns once the
         decision is committed. Returns FAILED_PRECONDITION if the node was recently active, if a shard
         has no quorum without it, or on a standalone node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListShards(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListShardsRequest,
+        request: _admin_pb2.ListShardsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListShardsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListShardsResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListShardsResponse, _abc.Awaitable[_admin_pb2.ListShardsResponse]]:
         """Lists the shards with their leaders, replicas and replica moves in progress."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def MoveLeader(
         self,
-        request: kvstore.admin.v1.admin_pb2.MoveLeaderRequest,
+        request: _admin_pb2.MoveLeaderRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.MoveLeaderResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.MoveLeaderResponse]]:
+    ) -> _typing.Union[_admin_pb2.MoveLeaderResponse, _abc.Awaitable[_admin_pb2.MoveLeaderResponse]]:
         """Transfers a shard's leadership to another node. Returns FAILED_PRECONDITION on a standalone
         node.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetClusterSettings(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetClusterSettingsRequest,
+        request: _admin_pb2.GetClusterSettingsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetClusterSettingsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetClusterSettingsResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetClusterSettingsResponse, _abc.Awaitable[_admin_pb2.GetClusterSettingsResponse]]:
         """Returns the cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def UpdateClusterSettings(
         self,
-        request: kvstore.admin.v1.admin_pb2.UpdateClusterSettingsRequest,
+        request: _admin_pb2.UpdateClusterSettingsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.UpdateClusterSettingsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.UpdateClusterSettingsResponse]]:
+    ) -> _typing.Union[_admin_pb2.UpdateClusterSettingsResponse, _abc.Awaitable[_admin_pb2.UpdateClusterSettingsResponse]]:
         """Changes cluster-wide settings. Returns FAILED_PRECONDITION on a standalone node."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def FinishUpgrade(
         self,
-        request: kvstore.admin.v1.admin_pb2.FinishUpgradeRequest,
+        request: _admin_pb2.FinishUpgradeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.FinishUpgradeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.FinishUpgradeResponse]]:
+    ) -> _typing.Union[_admin_pb2.FinishUpgradeResponse, _abc.Awaitable[_admin_pb2.FinishUpgradeResponse]]:
         """Raises the cluster version to the newest version that all nodes support. After that, nodes that
         run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
         some nodes run an older release than others.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SplitCluster(
         self,
-        request: kvstore.admin.v1.admin_pb2.SplitClusterRequest,
+        request: _admin_pb2.SplitClusterRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SplitClusterResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SplitClusterResponse]]:
+    ) -> _typing.Union[_admin_pb2.SplitClusterResponse, _abc.Awaitable[_admin_pb2.SplitClusterResponse]]:
         """Changes the shard count, up or down, by copying all data into new shards and then switching to
         them. Returns immediately. GetClusterHealth reports the progress, and the same request with
         `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
@@ -904,209 +552,209 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def StartCheck(
         self,
-        request: kvstore.admin.v1.admin_pb2.StartCheckRequest,
+        request: _admin_pb2.StartCheckRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.StartCheckResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.StartCheckResponse]]:
+    ) -> _typing.Union[_admin_pb2.StartCheckResponse, _abc.Awaitable[_admin_pb2.StartCheckResponse]]:
         """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
         their block checksums. Replicas that differ from the majority or are corrupt are replaced.
         Returns immediately; poll GetCheck for the results. If the same check is already running on this
         node, returns that one. FAILED_PRECONDITION below cluster version 3.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetCheck(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetCheckRequest,
+        request: _admin_pb2.GetCheckRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetCheckResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetCheckResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetCheckResponse, _abc.Awaitable[_admin_pb2.GetCheckResponse]]:
         """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
         the coordinating node has restarted, or has started four newer checks.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Compact(
         self,
-        request: kvstore.admin.v1.admin_pb2.CompactRequest,
+        request: _admin_pb2.CompactRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.CompactResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CompactResponse]]:
+    ) -> _typing.Union[_admin_pb2.CompactResponse, _abc.Awaitable[_admin_pb2.CompactResponse]]:
         """Compacts storage to reclaim the space of deleted and expired keys. Returns when the compaction
         has finished.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Flush(
         self,
-        request: kvstore.admin.v1.admin_pb2.FlushRequest,
+        request: _admin_pb2.FlushRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.FlushResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.FlushResponse]]:
+    ) -> _typing.Union[_admin_pb2.FlushResponse, _abc.Awaitable[_admin_pb2.FlushResponse]]:
         """Flushes the storage engine's memtables to SSTables. Writes do not need this call to be durable."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetConfig(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetConfigRequest,
+        request: _admin_pb2.GetConfigRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetConfigResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetConfigResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetConfigResponse, _abc.Awaitable[_admin_pb2.GetConfigResponse]]:
         """Returns the effective configuration and the source of each value. Secrets are masked."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CreateBackup(
         self,
-        request: kvstore.admin.v1.admin_pb2.CreateBackupRequest,
+        request: _admin_pb2.CreateBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.CreateBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CreateBackupResponse]]:
+    ) -> _typing.Union[_admin_pb2.CreateBackupResponse, _abc.Awaitable[_admin_pb2.CreateBackupResponse]]:
         """Writes a consistent, checksummed backup of this node's data to a new subdirectory of its backup
         directory (`kvstore.backup.dir`).
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListBackups(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListBackupsRequest,
+        request: _admin_pb2.ListBackupsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListBackupsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListBackupsResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListBackupsResponse, _abc.Awaitable[_admin_pb2.ListBackupsResponse]]:
         """Lists the backups in the responding node's `kvstore.backup.url`, with the cluster's running
         backup and last failure. Cheap to poll: changes that other programs make to the target appear
         within 10 seconds. Without a quorum, the running backup and the failure may be stale.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def StartBackup(
         self,
-        request: kvstore.admin.v1.admin_pb2.StartBackupRequest,
+        request: _admin_pb2.StartBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.StartBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.StartBackupResponse]]:
+    ) -> _typing.Union[_admin_pb2.StartBackupResponse, _abc.Awaitable[_admin_pb2.StartBackupResponse]]:
         """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
         for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
         running nodes can use the same target, during a restore, and below cluster version 3.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def BeginBackup(
         self,
-        request: kvstore.admin.v1.admin_pb2.BeginBackupRequest,
+        request: _admin_pb2.BeginBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.BeginBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.BeginBackupResponse]]:
+    ) -> _typing.Union[_admin_pb2.BeginBackupResponse, _abc.Awaitable[_admin_pb2.BeginBackupResponse]]:
         """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
         EndBackup, or until it has not been read for 10 minutes.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReadBackup(
         self,
-        request: kvstore.admin.v1.admin_pb2.ReadBackupRequest,
+        request: _admin_pb2.ReadBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[kvstore.admin.v1.admin_pb2.ReadBackupResponse], collections.abc.AsyncIterator[kvstore.admin.v1.admin_pb2.ReadBackupResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_admin_pb2.ReadBackupResponse], _abc.AsyncIterator[_admin_pb2.ReadBackupResponse]]:
         """Streams a file of a backup snapshot, from an offset to its end. Any node serves this call."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def VerifyBackupFile(
         self,
-        request: kvstore.admin.v1.admin_pb2.VerifyBackupFileRequest,
+        request: _admin_pb2.VerifyBackupFileRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.VerifyBackupFileResponse]]:
+    ) -> _typing.Union[_admin_pb2.VerifyBackupFileResponse, _abc.Awaitable[_admin_pb2.VerifyBackupFileResponse]]:
         """Makes a node verify an SSTable of a backup snapshot. If the file is corrupt, the node replaces
         its replica, and later snapshots use another replica.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def EndBackup(
         self,
-        request: kvstore.admin.v1.admin_pb2.EndBackupRequest,
+        request: _admin_pb2.EndBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.EndBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.EndBackupResponse]]:
+    ) -> _typing.Union[_admin_pb2.EndBackupResponse, _abc.Awaitable[_admin_pb2.EndBackupResponse]]:
         """Releases a backup snapshot, so that the nodes can delete its files."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def BeginRestore(
         self,
-        request: kvstore.admin.v1.admin_pb2.BeginRestoreRequest,
+        request: _admin_pb2.BeginRestoreRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.BeginRestoreResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.BeginRestoreResponse]]:
+    ) -> _typing.Union[_admin_pb2.BeginRestoreResponse, _abc.Awaitable[_admin_pb2.BeginRestoreResponse]]:
         """Puts an empty cluster into restore mode, or resumes an interrupted restore of the same backup.
         Returns FAILED_PRECONDITION if the cluster contains keys.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def LoadRows(
         self,
-        request: kvstore.admin.v1.admin_pb2.LoadRowsRequest,
+        request: _admin_pb2.LoadRowsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadRowsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadRowsResponse]]:
+    ) -> _typing.Union[_admin_pb2.LoadRowsResponse, _abc.Awaitable[_admin_pb2.LoadRowsResponse]]:
         """Stores a batch of restored rows with their original versions. Resending a batch has no effect."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def LoadRequestIds(
         self,
-        request: kvstore.admin.v1.admin_pb2.LoadRequestIdsRequest,
+        request: _admin_pb2.LoadRequestIdsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadRequestIdsResponse]]:
+    ) -> _typing.Union[_admin_pb2.LoadRequestIdsResponse, _abc.Awaitable[_admin_pb2.LoadRequestIdsResponse]]:
         """Stores the request ids of a backup, so that a write retried after the restore is applied only
         once. Resending a batch has no effect. Releases that do not restore request ids return
         UNIMPLEMENTED.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def EndRestore(
         self,
-        request: kvstore.admin.v1.admin_pb2.EndRestoreRequest,
+        request: _admin_pb2.EndRestoreRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.EndRestoreResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.EndRestoreResponse]]:
+    ) -> _typing.Union[_admin_pb2.EndRestoreResponse, _abc.Awaitable[_admin_pb2.EndRestoreResponse]]:
         """Finishes a restore, after which the cluster serves requests again."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RestoreMetadata(
         self,
-        request: kvstore.admin.v1.admin_pb2.RestoreMetadataRequest,
+        request: _admin_pb2.RestoreMetadataRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RestoreMetadataResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RestoreMetadataResponse]]:
+    ) -> _typing.Union[_admin_pb2.RestoreMetadataResponse, _abc.Awaitable[_admin_pb2.RestoreMetadataResponse]]:
         """Restores the users and the backup schedule of a backup, and optionally finishes a restore.
         Repeating the call has no further effect.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListSlow(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListSlowRequest,
+        request: _admin_pb2.ListSlowRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListSlowResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListSlowResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListSlowResponse, _abc.Awaitable[_admin_pb2.ListSlowResponse]]:
         """Lists the slowest calls of the last hour on this node, with their keys."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def Echo(
         self,
-        request: kvstore.admin.v1.admin_pb2.EchoRequest,
+        request: _admin_pb2.EchoRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.EchoResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.EchoResponse]]:
+    ) -> _typing.Union[_admin_pb2.EchoResponse, _abc.Awaitable[_admin_pb2.EchoResponse]]:
         """Returns the payload unchanged. `kvstore bench --echo` uses it to measure the maximum throughput
         of unary calls.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def EchoStream(
         self,
-        request_iterator: _MaybeAsyncIterator[kvstore.admin.v1.admin_pb2.EchoStreamRequest],
+        request_iterator: _MaybeAsyncIterator[_admin_pb2.EchoStreamRequest],
         context: _ServicerContext,
-    ) -> typing.Union[collections.abc.Iterator[kvstore.admin.v1.admin_pb2.EchoStreamResponse], collections.abc.AsyncIterator[kvstore.admin.v1.admin_pb2.EchoStreamResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_admin_pb2.EchoStreamResponse], _abc.AsyncIterator[_admin_pb2.EchoStreamResponse]]:
         """The streaming version of Echo."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def WhoAmI(
         self,
-        request: kvstore.admin.v1.admin_pb2.WhoAmIRequest,
+        request: _admin_pb2.WhoAmIRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.WhoAmIResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.WhoAmIResponse]]:
+    ) -> _typing.Union[_admin_pb2.WhoAmIResponse, _abc.Awaitable[_admin_pb2.WhoAmIResponse]]:
         """Returns the client's identity and permissions."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetAccess(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetAccessRequest,
+        request: _admin_pb2.GetAccessRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetAccessResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetAccessResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetAccessResponse, _abc.Awaitable[_admin_pb2.GetAccessResponse]]:
         """Lists roles, users and tokens. The response contains no secrets.
 
         SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
@@ -1114,599 +762,445 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetRole(
         self,
-        request: kvstore.admin.v1.admin_pb2.SetRoleRequest,
+        request: _admin_pb2.SetRoleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SetRoleResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SetRoleResponse]]:
+    ) -> _typing.Union[_admin_pb2.SetRoleResponse, _abc.Awaitable[_admin_pb2.SetRoleResponse]]:
         """Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
         including on open streams.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteRole(
         self,
-        request: kvstore.admin.v1.admin_pb2.DeleteRoleRequest,
+        request: _admin_pb2.DeleteRoleRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.DeleteRoleResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.DeleteRoleResponse]]:
+    ) -> _typing.Union[_admin_pb2.DeleteRoleResponse, _abc.Awaitable[_admin_pb2.DeleteRoleResponse]]:
         """Deletes a role. The role must not be assigned to any user."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetUser(
         self,
-        request: kvstore.admin.v1.admin_pb2.SetUserRequest,
+        request: _admin_pb2.SetUserRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SetUserResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SetUserResponse]]:
+    ) -> _typing.Union[_admin_pb2.SetUserResponse, _abc.Awaitable[_admin_pb2.SetUserResponse]]:
         """Creates or updates a user."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteUser(
         self,
-        request: kvstore.admin.v1.admin_pb2.DeleteUserRequest,
+        request: _admin_pb2.DeleteUserRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.DeleteUserResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.DeleteUserResponse]]:
+    ) -> _typing.Union[_admin_pb2.DeleteUserResponse, _abc.Awaitable[_admin_pb2.DeleteUserResponse]]:
         """Deletes a user and the user's tokens, and revokes the user's certificates."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AddToken(
         self,
-        request: kvstore.admin.v1.admin_pb2.AddTokenRequest,
+        request: _admin_pb2.AddTokenRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.AddTokenResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.AddTokenResponse]]:
+    ) -> _typing.Union[_admin_pb2.AddTokenResponse, _abc.Awaitable[_admin_pb2.AddTokenResponse]]:
         """Adds an access token to a user. The client generates the token and sends only its hash. The
         call is idempotent.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeleteToken(
         self,
-        request: kvstore.admin.v1.admin_pb2.DeleteTokenRequest,
+        request: _admin_pb2.DeleteTokenRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.DeleteTokenResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.DeleteTokenResponse]]:
+    ) -> _typing.Union[_admin_pb2.DeleteTokenResponse, _abc.Awaitable[_admin_pb2.DeleteTokenResponse]]:
         """Revokes a token."""
 
-def add_AdminServiceServicer_to_server(servicer: AdminServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_AdminServiceServicer_to_server(servicer: AdminServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class MaintenanceServiceStub:
     """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    GetClusterHealth: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetClusterHealthRequest,
-        kvstore.admin.v1.admin_pb2.GetClusterHealthResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> MaintenanceServiceAsyncStub: ...
+    GetClusterHealth: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetClusterHealthRequest, _admin_pb2.GetClusterHealthResponse]
     """Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
     a working disk.
     """
-
-    CordonNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CordonNodeRequest,
-        kvstore.admin.v1.admin_pb2.CordonNodeResponse,
-    ]
+    CordonNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CordonNodeRequest, _admin_pb2.CordonNodeResponse]
     """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
     replaced automatically while it is down. Returns once the decision is committed. Idempotent.
     FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
     is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
     """
-
-    UncordonNode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.UncordonNodeRequest,
-        kvstore.admin.v1.admin_pb2.UncordonNodeResponse,
-    ]
+    UncordonNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UncordonNodeRequest, _admin_pb2.UncordonNodeResponse]
     """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
-
-    CancelSplit: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CancelSplitRequest,
-        kvstore.admin.v1.admin_pb2.CancelSplitResponse,
-    ]
+    CancelSplit: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelSplitRequest, _admin_pb2.CancelSplitResponse]
     """Cancels a resharding before its switch, and erases its copies. The shard count then changes
     only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
     version 4.
     """
-
-    RevokeLeases: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RevokeLeasesRequest,
-        kvstore.admin.v1.admin_pb2.RevokeLeasesResponse,
-    ]
+    RevokeLeases: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RevokeLeasesRequest, _admin_pb2.RevokeLeasesResponse]
     """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
     leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
     """
-
-    GetContinuousBackup: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetContinuousBackupRequest,
-        kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse,
-    ]
+    GetContinuousBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetContinuousBackupRequest, _admin_pb2.GetContinuousBackupResponse]
     """Returns the settings of continuous backup, and the periods that can be restored."""
-
-    SetContinuousBackup: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetContinuousBackupRequest,
-        kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse,
-    ]
+    SetContinuousBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetContinuousBackupRequest, _admin_pb2.SetContinuousBackupResponse]
     """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
     schedule, a usable target or a change log, and below cluster version 4.
     """
-
-    ListEvents: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListEventsRequest,
-        kvstore.admin.v1.admin_pb2.ListEventsResponse,
-    ]
+    ListEvents: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListEventsRequest, _admin_pb2.ListEventsResponse]
     """Returns the most recent events of the cluster, newest first."""
-
-    RecordRestore: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RecordRestoreRequest,
-        kvstore.admin.v1.admin_pb2.RecordRestoreResponse,
-    ]
+    RecordRestore: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RecordRestoreRequest, _admin_pb2.RecordRestoreResponse]
     """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
-
-    PostponeSplit: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
-        kvstore.admin.v1.admin_pb2.PostponeSplitResponse,
-    ]
+    PostponeSplit: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PostponeSplitRequest, _admin_pb2.PostponeSplitResponse]
     """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
     cluster version 4.
     """
-
-    PredictSplit: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.PredictSplitRequest,
-        kvstore.admin.v1.admin_pb2.PredictSplitResponse,
-    ]
+    PredictSplit: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PredictSplitRequest, _admin_pb2.PredictSplitResponse]
     """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
     Changes nothing, and succeeds even if a node lacks that space.
     """
-
-    PredictHistory: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.PredictHistoryRequest,
-        kvstore.admin.v1.admin_pb2.PredictHistoryResponse,
-    ]
+    PredictHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PredictHistoryRequest, _admin_pb2.PredictHistoryResponse]
     """Finds the tenants that a new history policy would bring to their byte limit, because it records
     a version of every existing key. Changes nothing.
     """
-
-    GetEtcdMode: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
-        kvstore.admin.v1.admin_pb2.GetEtcdModeResponse,
-    ]
+    GetEtcdMode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetEtcdModeRequest, _admin_pb2.GetEtcdModeResponse]
     """Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum."""
-
-    LoadEtcdRows: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadEtcdRowsRequest,
-        kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse,
-    ]
+    LoadEtcdRows: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LoadEtcdRowsRequest, _admin_pb2.LoadEtcdRowsResponse]
     """Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
     is in etcd mode.
     """
-
-    VerifyMigration: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.VerifyMigrationRequest,
-        kvstore.admin.v1.admin_pb2.VerifyMigrationResponse,
-    ]
+    VerifyMigration: _grpc.UnaryUnaryMultiCallable[_admin_pb2.VerifyMigrationRequest, _admin_pb2.VerifyMigrationResponse]
     """Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
     leases. Changes nothing.
     """
-
-    EndMigration: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EndMigrationRequest,
-        kvstore.admin.v1.admin_pb2.EndMigrationResponse,
-    ]
+    EndMigration: _grpc.UnaryUnaryMultiCallable[_admin_pb2.EndMigrationRequest, _admin_pb2.EndMigrationResponse]
     """Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
     the cluster has already reached that revision.
     """
 
-class MaintenanceServiceAsyncStub:
+@_typing.type_check_only
+class MaintenanceServiceAsyncStub(MaintenanceServiceStub):
     """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
 
-    GetClusterHealth: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetClusterHealthRequest,
-        kvstore.admin.v1.admin_pb2.GetClusterHealthResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    GetClusterHealth: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetClusterHealthRequest, _admin_pb2.GetClusterHealthResponse]  # type: ignore[assignment]
     """Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
     a working disk.
     """
-
-    CordonNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CordonNodeRequest,
-        kvstore.admin.v1.admin_pb2.CordonNodeResponse,
-    ]
+    CordonNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.CordonNodeRequest, _admin_pb2.CordonNodeResponse]  # type: ignore[assignment]
     """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
     replaced automatically while it is down. Returns once the decision is committed. Idempotent.
     FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
     is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
     """
-
-    UncordonNode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.UncordonNodeRequest,
-        kvstore.admin.v1.admin_pb2.UncordonNodeResponse,
-    ]
+    UncordonNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.UncordonNodeRequest, _admin_pb2.UncordonNodeResponse]  # type: ignore[assignment]
     """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
-
-    CancelSplit: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.CancelSplitRequest,
-        kvstore.admin.v1.admin_pb2.CancelSplitResponse,
-    ]
+    CancelSplit: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelSplitRequest, _admin_pb2.CancelSplitResponse]  # type: ignore[assignment]
     """Cancels a resharding before its switch, and erases its copies. The shard count then changes
     only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
     version 4.
     """
-
-    RevokeLeases: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RevokeLeasesRequest,
-        kvstore.admin.v1.admin_pb2.RevokeLeasesResponse,
-    ]
+    RevokeLeases: _aio.UnaryUnaryMultiCallable[_admin_pb2.RevokeLeasesRequest, _admin_pb2.RevokeLeasesResponse]  # type: ignore[assignment]
     """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
     leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
     """
-
-    GetContinuousBackup: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetContinuousBackupRequest,
-        kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse,
-    ]
+    GetContinuousBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetContinuousBackupRequest, _admin_pb2.GetContinuousBackupResponse]  # type: ignore[assignment]
     """Returns the settings of continuous backup, and the periods that can be restored."""
-
-    SetContinuousBackup: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetContinuousBackupRequest,
-        kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse,
-    ]
+    SetContinuousBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetContinuousBackupRequest, _admin_pb2.SetContinuousBackupResponse]  # type: ignore[assignment]
     """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
     schedule, a usable target or a change log, and below cluster version 4.
     """
-
-    ListEvents: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListEventsRequest,
-        kvstore.admin.v1.admin_pb2.ListEventsResponse,
-    ]
+    ListEvents: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListEventsRequest, _admin_pb2.ListEventsResponse]  # type: ignore[assignment]
     """Returns the most recent events of the cluster, newest first."""
-
-    RecordRestore: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RecordRestoreRequest,
-        kvstore.admin.v1.admin_pb2.RecordRestoreResponse,
-    ]
+    RecordRestore: _aio.UnaryUnaryMultiCallable[_admin_pb2.RecordRestoreRequest, _admin_pb2.RecordRestoreResponse]  # type: ignore[assignment]
     """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
-
-    PostponeSplit: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
-        kvstore.admin.v1.admin_pb2.PostponeSplitResponse,
-    ]
+    PostponeSplit: _aio.UnaryUnaryMultiCallable[_admin_pb2.PostponeSplitRequest, _admin_pb2.PostponeSplitResponse]  # type: ignore[assignment]
     """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
     cluster version 4.
     """
-
-    PredictSplit: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.PredictSplitRequest,
-        kvstore.admin.v1.admin_pb2.PredictSplitResponse,
-    ]
+    PredictSplit: _aio.UnaryUnaryMultiCallable[_admin_pb2.PredictSplitRequest, _admin_pb2.PredictSplitResponse]  # type: ignore[assignment]
     """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
     Changes nothing, and succeeds even if a node lacks that space.
     """
-
-    PredictHistory: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.PredictHistoryRequest,
-        kvstore.admin.v1.admin_pb2.PredictHistoryResponse,
-    ]
+    PredictHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.PredictHistoryRequest, _admin_pb2.PredictHistoryResponse]  # type: ignore[assignment]
     """Finds the tenants that a new history policy would bring to their byte limit, because it records
     a version of every existing key. Changes nothing.
     """
-
-    GetEtcdMode: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
-        kvstore.admin.v1.admin_pb2.GetEtcdModeResponse,
-    ]
+    GetEtcdMode: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetEtcdModeRequest, _admin_pb2.GetEtcdModeResponse]  # type: ignore[assignment]
     """Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum."""
-
-    LoadEtcdRows: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadEtcdRowsRequest,
-        kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse,
-    ]
+    LoadEtcdRows: _aio.UnaryUnaryMultiCallable[_admin_pb2.LoadEtcdRowsRequest, _admin_pb2.LoadEtcdRowsResponse]  # type: ignore[assignment]
     """Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
     is in etcd mode.
     """
-
-    VerifyMigration: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.VerifyMigrationRequest,
-        kvstore.admin.v1.admin_pb2.VerifyMigrationResponse,
-    ]
+    VerifyMigration: _aio.UnaryUnaryMultiCallable[_admin_pb2.VerifyMigrationRequest, _admin_pb2.VerifyMigrationResponse]  # type: ignore[assignment]
     """Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
     leases. Changes nothing.
     """
-
-    EndMigration: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.EndMigrationRequest,
-        kvstore.admin.v1.admin_pb2.EndMigrationResponse,
-    ]
+    EndMigration: _aio.UnaryUnaryMultiCallable[_admin_pb2.EndMigrationRequest, _admin_pb2.EndMigrationResponse]  # type: ignore[assignment]
     """Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
     the cluster has already reached that revision.
     """
 
-class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
+class MaintenanceServiceServicer(metaclass=_abc_1.ABCMeta):
     """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetClusterHealth(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetClusterHealthRequest,
+        request: _admin_pb2.GetClusterHealthRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetClusterHealthResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetClusterHealthResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetClusterHealthResponse, _abc.Awaitable[_admin_pb2.GetClusterHealthResponse]]:
         """Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
         a working disk.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CordonNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.CordonNodeRequest,
+        request: _admin_pb2.CordonNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.CordonNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CordonNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.CordonNodeResponse, _abc.Awaitable[_admin_pb2.CordonNodeResponse]]:
         """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
         replaced automatically while it is down. Returns once the decision is committed. Idempotent.
         FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
         is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def UncordonNode(
         self,
-        request: kvstore.admin.v1.admin_pb2.UncordonNodeRequest,
+        request: _admin_pb2.UncordonNodeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.UncordonNodeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.UncordonNodeResponse]]:
+    ) -> _typing.Union[_admin_pb2.UncordonNodeResponse, _abc.Awaitable[_admin_pb2.UncordonNodeResponse]]:
         """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def CancelSplit(
         self,
-        request: kvstore.admin.v1.admin_pb2.CancelSplitRequest,
+        request: _admin_pb2.CancelSplitRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.CancelSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CancelSplitResponse]]:
+    ) -> _typing.Union[_admin_pb2.CancelSplitResponse, _abc.Awaitable[_admin_pb2.CancelSplitResponse]]:
         """Cancels a resharding before its switch, and erases its copies. The shard count then changes
         only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
         version 4.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RevokeLeases(
         self,
-        request: kvstore.admin.v1.admin_pb2.RevokeLeasesRequest,
+        request: _admin_pb2.RevokeLeasesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RevokeLeasesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RevokeLeasesResponse]]:
+    ) -> _typing.Union[_admin_pb2.RevokeLeasesResponse, _abc.Awaitable[_admin_pb2.RevokeLeasesResponse]]:
         """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
         leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetContinuousBackup(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetContinuousBackupRequest,
+        request: _admin_pb2.GetContinuousBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetContinuousBackupResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetContinuousBackupResponse, _abc.Awaitable[_admin_pb2.GetContinuousBackupResponse]]:
         """Returns the settings of continuous backup, and the periods that can be restored."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetContinuousBackup(
         self,
-        request: kvstore.admin.v1.admin_pb2.SetContinuousBackupRequest,
+        request: _admin_pb2.SetContinuousBackupRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SetContinuousBackupResponse]]:
+    ) -> _typing.Union[_admin_pb2.SetContinuousBackupResponse, _abc.Awaitable[_admin_pb2.SetContinuousBackupResponse]]:
         """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
         schedule, a usable target or a change log, and below cluster version 4.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListEvents(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListEventsRequest,
+        request: _admin_pb2.ListEventsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListEventsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListEventsResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListEventsResponse, _abc.Awaitable[_admin_pb2.ListEventsResponse]]:
         """Returns the most recent events of the cluster, newest first."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RecordRestore(
         self,
-        request: kvstore.admin.v1.admin_pb2.RecordRestoreRequest,
+        request: _admin_pb2.RecordRestoreRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RecordRestoreResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RecordRestoreResponse]]:
+    ) -> _typing.Union[_admin_pb2.RecordRestoreResponse, _abc.Awaitable[_admin_pb2.RecordRestoreResponse]]:
         """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PostponeSplit(
         self,
-        request: kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
+        request: _admin_pb2.PostponeSplitRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.PostponeSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PostponeSplitResponse]]:
+    ) -> _typing.Union[_admin_pb2.PostponeSplitResponse, _abc.Awaitable[_admin_pb2.PostponeSplitResponse]]:
         """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
         cluster version 4.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PredictSplit(
         self,
-        request: kvstore.admin.v1.admin_pb2.PredictSplitRequest,
+        request: _admin_pb2.PredictSplitRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.PredictSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PredictSplitResponse]]:
+    ) -> _typing.Union[_admin_pb2.PredictSplitResponse, _abc.Awaitable[_admin_pb2.PredictSplitResponse]]:
         """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
         Changes nothing, and succeeds even if a node lacks that space.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def PredictHistory(
         self,
-        request: kvstore.admin.v1.admin_pb2.PredictHistoryRequest,
+        request: _admin_pb2.PredictHistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.PredictHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PredictHistoryResponse]]:
+    ) -> _typing.Union[_admin_pb2.PredictHistoryResponse, _abc.Awaitable[_admin_pb2.PredictHistoryResponse]]:
         """Finds the tenants that a new history policy would bring to their byte limit, because it records
         a version of every existing key. Changes nothing.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetEtcdMode(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
+        request: _admin_pb2.GetEtcdModeRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetEtcdModeResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetEtcdModeResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetEtcdModeResponse, _abc.Awaitable[_admin_pb2.GetEtcdModeResponse]]:
         """Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def LoadEtcdRows(
         self,
-        request: kvstore.admin.v1.admin_pb2.LoadEtcdRowsRequest,
+        request: _admin_pb2.LoadEtcdRowsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadEtcdRowsResponse]]:
+    ) -> _typing.Union[_admin_pb2.LoadEtcdRowsResponse, _abc.Awaitable[_admin_pb2.LoadEtcdRowsResponse]]:
         """Like LoadRows, for keys with etcd's metadata. Idempotent. FAILED_PRECONDITION unless the cluster
         is in etcd mode.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def VerifyMigration(
         self,
-        request: kvstore.admin.v1.admin_pb2.VerifyMigrationRequest,
+        request: _admin_pb2.VerifyMigrationRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.VerifyMigrationResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.VerifyMigrationResponse]]:
+    ) -> _typing.Union[_admin_pb2.VerifyMigrationResponse, _abc.Awaitable[_admin_pb2.VerifyMigrationResponse]]:
         """Reads all rows that a migration from etcd has loaded, and checks their number, revisions and
         leases. Changes nothing.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def EndMigration(
         self,
-        request: kvstore.admin.v1.admin_pb2.EndMigrationRequest,
+        request: _admin_pb2.EndMigrationRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.EndMigrationResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.EndMigrationResponse]]:
+    ) -> _typing.Union[_admin_pb2.EndMigrationResponse, _abc.Awaitable[_admin_pb2.EndMigrationResponse]]:
         """Like EndRestore, but the cluster continues at exactly the given revision. FAILED_PRECONDITION if
         the cluster has already reached that revision.
         """
 
-def add_MaintenanceServiceServicer_to_server(servicer: MaintenanceServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_MaintenanceServiceServicer_to_server(servicer: MaintenanceServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class EtcdAdminServiceStub:
     """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    SetPassword: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetPasswordRequest,
-        kvstore.admin.v1.admin_pb2.SetPasswordResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> EtcdAdminServiceAsyncStub: ...
+    SetPassword: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetPasswordRequest, _admin_pb2.SetPasswordResponse]
     """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
     of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
     version 5.
     """
-
-    DeletePassword: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeletePasswordRequest,
-        kvstore.admin.v1.admin_pb2.DeletePasswordResponse,
-    ]
+    DeletePassword: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeletePasswordRequest, _admin_pb2.DeletePasswordResponse]
     """Removes a user's password, and revokes the tokens that were issued for it."""
-
-    ListPasswords: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListPasswordsRequest,
-        kvstore.admin.v1.admin_pb2.ListPasswordsResponse,
-    ]
+    ListPasswords: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListPasswordsRequest, _admin_pb2.ListPasswordsResponse]
     """Lists the users who have a password. Never returns a hash."""
-
-    GetKeyspace: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetKeyspaceRequest,
-        kvstore.admin.v1.admin_pb2.GetKeyspaceResponse,
-    ]
+    GetKeyspace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetKeyspaceRequest, _admin_pb2.GetKeyspaceResponse]
     """Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
     client may call it.
     """
-
-    GetKeyHistory: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetKeyHistoryRequest,
-        kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse,
-    ]
+    GetKeyHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetKeyHistoryRequest, _admin_pb2.GetKeyHistoryResponse]
     """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
     for the key, etcd mode and cluster version 5.
     """
 
-class EtcdAdminServiceAsyncStub:
+@_typing.type_check_only
+class EtcdAdminServiceAsyncStub(EtcdAdminServiceStub):
     """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
 
-    SetPassword: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.SetPasswordRequest,
-        kvstore.admin.v1.admin_pb2.SetPasswordResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    SetPassword: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetPasswordRequest, _admin_pb2.SetPasswordResponse]  # type: ignore[assignment]
     """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
     of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
     version 5.
     """
-
-    DeletePassword: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.DeletePasswordRequest,
-        kvstore.admin.v1.admin_pb2.DeletePasswordResponse,
-    ]
+    DeletePassword: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeletePasswordRequest, _admin_pb2.DeletePasswordResponse]  # type: ignore[assignment]
     """Removes a user's password, and revokes the tokens that were issued for it."""
-
-    ListPasswords: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListPasswordsRequest,
-        kvstore.admin.v1.admin_pb2.ListPasswordsResponse,
-    ]
+    ListPasswords: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListPasswordsRequest, _admin_pb2.ListPasswordsResponse]  # type: ignore[assignment]
     """Lists the users who have a password. Never returns a hash."""
-
-    GetKeyspace: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetKeyspaceRequest,
-        kvstore.admin.v1.admin_pb2.GetKeyspaceResponse,
-    ]
+    GetKeyspace: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetKeyspaceRequest, _admin_pb2.GetKeyspaceResponse]  # type: ignore[assignment]
     """Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
     client may call it.
     """
-
-    GetKeyHistory: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetKeyHistoryRequest,
-        kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse,
-    ]
+    GetKeyHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetKeyHistoryRequest, _admin_pb2.GetKeyHistoryResponse]  # type: ignore[assignment]
     """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
     for the key, etcd mode and cluster version 5.
     """
 
-class EtcdAdminServiceServicer(metaclass=abc.ABCMeta):
+class EtcdAdminServiceServicer(metaclass=_abc_1.ABCMeta):
     """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def SetPassword(
         self,
-        request: kvstore.admin.v1.admin_pb2.SetPasswordRequest,
+        request: _admin_pb2.SetPasswordRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SetPasswordResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SetPasswordResponse]]:
+    ) -> _typing.Union[_admin_pb2.SetPasswordResponse, _abc.Awaitable[_admin_pb2.SetPasswordResponse]]:
         """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
         of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
         version 5.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def DeletePassword(
         self,
-        request: kvstore.admin.v1.admin_pb2.DeletePasswordRequest,
+        request: _admin_pb2.DeletePasswordRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.DeletePasswordResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.DeletePasswordResponse]]:
+    ) -> _typing.Union[_admin_pb2.DeletePasswordResponse, _abc.Awaitable[_admin_pb2.DeletePasswordResponse]]:
         """Removes a user's password, and revokes the tokens that were issued for it."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListPasswords(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListPasswordsRequest,
+        request: _admin_pb2.ListPasswordsRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListPasswordsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListPasswordsResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListPasswordsResponse, _abc.Awaitable[_admin_pb2.ListPasswordsResponse]]:
         """Lists the users who have a password. Never returns a hash."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetKeyspace(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetKeyspaceRequest,
+        request: _admin_pb2.GetKeyspaceRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetKeyspaceResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetKeyspaceResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetKeyspaceResponse, _abc.Awaitable[_admin_pb2.GetKeyspaceResponse]]:
         """Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
         client may call it.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetKeyHistory(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetKeyHistoryRequest,
+        request: _admin_pb2.GetKeyHistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetKeyHistoryResponse, _abc.Awaitable[_admin_pb2.GetKeyHistoryResponse]]:
         """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
         for the key, etcd mode and cluster version 5.
         """
 
-def add_EtcdAdminServiceServicer_to_server(servicer: EtcdAdminServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_EtcdAdminServiceServicer_to_server(servicer: EtcdAdminServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class SecurityServiceStub:
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
@@ -1714,199 +1208,157 @@ class SecurityServiceStub:
     certificate.
     """
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    RevokeCertificate: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RevokeCertificateRequest,
-        kvstore.admin.v1.admin_pb2.RevokeCertificateResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> SecurityServiceAsyncStub: ...
+    RevokeCertificate: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RevokeCertificateRequest, _admin_pb2.RevokeCertificateResponse]
     """Revokes one client certificate. All nodes then reject it, also on open streams and together
     with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
     certificates that have not expired are already revoked.
     """
-
-    ReinstateCertificate: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ReinstateCertificateRequest,
-        kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse,
-    ]
+    ReinstateCertificate: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ReinstateCertificateRequest, _admin_pb2.ReinstateCertificateResponse]
     """Undoes the revocation of one certificate."""
-
-    AllowCertificates: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.AllowCertificatesRequest,
-        kvstore.admin.v1.admin_pb2.AllowCertificatesResponse,
-    ]
+    AllowCertificates: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AllowCertificatesRequest, _admin_pb2.AllowCertificatesResponse]
     """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
     revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
     """
-
-    ListCertificateRules: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListCertificateRulesRequest,
-        kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse,
-    ]
+    ListCertificateRules: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListCertificateRulesRequest, _admin_pb2.ListCertificateRulesResponse]
     """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
-
-    GetEncryption: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetEncryptionRequest,
-        kvstore.admin.v1.admin_pb2.GetEncryptionResponse,
-    ]
+    GetEncryption: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetEncryptionRequest, _admin_pb2.GetEncryptionResponse]
     """Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
     permission, but no quorum. Waits for about a second for a node that has just stopped responding.
     """
 
-class SecurityServiceAsyncStub:
+@_typing.type_check_only
+class SecurityServiceAsyncStub(SecurityServiceStub):
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
     rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
     certificate.
     """
 
-    RevokeCertificate: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.RevokeCertificateRequest,
-        kvstore.admin.v1.admin_pb2.RevokeCertificateResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    RevokeCertificate: _aio.UnaryUnaryMultiCallable[_admin_pb2.RevokeCertificateRequest, _admin_pb2.RevokeCertificateResponse]  # type: ignore[assignment]
     """Revokes one client certificate. All nodes then reject it, also on open streams and together
     with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
     certificates that have not expired are already revoked.
     """
-
-    ReinstateCertificate: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ReinstateCertificateRequest,
-        kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse,
-    ]
+    ReinstateCertificate: _aio.UnaryUnaryMultiCallable[_admin_pb2.ReinstateCertificateRequest, _admin_pb2.ReinstateCertificateResponse]  # type: ignore[assignment]
     """Undoes the revocation of one certificate."""
-
-    AllowCertificates: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.AllowCertificatesRequest,
-        kvstore.admin.v1.admin_pb2.AllowCertificatesResponse,
-    ]
+    AllowCertificates: _aio.UnaryUnaryMultiCallable[_admin_pb2.AllowCertificatesRequest, _admin_pb2.AllowCertificatesResponse]  # type: ignore[assignment]
     """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
     revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
     """
-
-    ListCertificateRules: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.ListCertificateRulesRequest,
-        kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse,
-    ]
+    ListCertificateRules: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListCertificateRulesRequest, _admin_pb2.ListCertificateRulesResponse]  # type: ignore[assignment]
     """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
-
-    GetEncryption: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.GetEncryptionRequest,
-        kvstore.admin.v1.admin_pb2.GetEncryptionResponse,
-    ]
+    GetEncryption: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetEncryptionRequest, _admin_pb2.GetEncryptionResponse]  # type: ignore[assignment]
     """Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
     permission, but no quorum. Waits for about a second for a node that has just stopped responding.
     """
 
-class SecurityServiceServicer(metaclass=abc.ABCMeta):
+class SecurityServiceServicer(metaclass=_abc_1.ABCMeta):
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
     rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
     certificate.
     """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def RevokeCertificate(
         self,
-        request: kvstore.admin.v1.admin_pb2.RevokeCertificateRequest,
+        request: _admin_pb2.RevokeCertificateRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RevokeCertificateResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RevokeCertificateResponse]]:
+    ) -> _typing.Union[_admin_pb2.RevokeCertificateResponse, _abc.Awaitable[_admin_pb2.RevokeCertificateResponse]]:
         """Revokes one client certificate. All nodes then reject it, also on open streams and together
         with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
         certificates that have not expired are already revoked.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ReinstateCertificate(
         self,
-        request: kvstore.admin.v1.admin_pb2.ReinstateCertificateRequest,
+        request: _admin_pb2.ReinstateCertificateRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse]]:
+    ) -> _typing.Union[_admin_pb2.ReinstateCertificateResponse, _abc.Awaitable[_admin_pb2.ReinstateCertificateResponse]]:
         """Undoes the revocation of one certificate."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def AllowCertificates(
         self,
-        request: kvstore.admin.v1.admin_pb2.AllowCertificatesRequest,
+        request: _admin_pb2.AllowCertificatesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.AllowCertificatesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.AllowCertificatesResponse]]:
+    ) -> _typing.Union[_admin_pb2.AllowCertificatesResponse, _abc.Awaitable[_admin_pb2.AllowCertificatesResponse]]:
         """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
         revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def ListCertificateRules(
         self,
-        request: kvstore.admin.v1.admin_pb2.ListCertificateRulesRequest,
+        request: _admin_pb2.ListCertificateRulesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse]]:
+    ) -> _typing.Union[_admin_pb2.ListCertificateRulesResponse, _abc.Awaitable[_admin_pb2.ListCertificateRulesResponse]]:
         """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def GetEncryption(
         self,
-        request: kvstore.admin.v1.admin_pb2.GetEncryptionRequest,
+        request: _admin_pb2.GetEncryptionRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetEncryptionResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetEncryptionResponse]]:
+    ) -> _typing.Union[_admin_pb2.GetEncryptionResponse, _abc.Awaitable[_admin_pb2.GetEncryptionResponse]]:
         """Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
         permission, but no quorum. Waits for about a second for a node that has just stopped responding.
         """
 
-def add_SecurityServiceServicer_to_server(servicer: SecurityServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_SecurityServiceServicer_to_server(servicer: SecurityServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class HistoryBackupServiceStub:
     """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
 
-    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    LoadHistoryPolicies: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
-        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse,
-    ]
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> HistoryBackupServiceAsyncStub: ...
+    LoadHistoryPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryPoliciesRequest, _admin_pb2.LoadHistoryPoliciesResponse]
     """Creates the history policies of a backup, after BeginRestore and before the first batch. They
     replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
     cluster version 6.
     """
-
-    LoadHistory: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadHistoryRequest,
-        kvstore.admin.v1.admin_pb2.LoadHistoryResponse,
-    ]
+    LoadHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryRequest, _admin_pb2.LoadHistoryResponse]
     """Like LoadRows, for the history of keys that those policies cover."""
 
-class HistoryBackupServiceAsyncStub:
+@_typing.type_check_only
+class HistoryBackupServiceAsyncStub(HistoryBackupServiceStub):
     """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
 
-    LoadHistoryPolicies: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
-        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse,
-    ]
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    LoadHistoryPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryPoliciesRequest, _admin_pb2.LoadHistoryPoliciesResponse]  # type: ignore[assignment]
     """Creates the history policies of a backup, after BeginRestore and before the first batch. They
     replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
     cluster version 6.
     """
-
-    LoadHistory: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.LoadHistoryRequest,
-        kvstore.admin.v1.admin_pb2.LoadHistoryResponse,
-    ]
+    LoadHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryRequest, _admin_pb2.LoadHistoryResponse]  # type: ignore[assignment]
     """Like LoadRows, for the history of keys that those policies cover."""
 
-class HistoryBackupServiceServicer(metaclass=abc.ABCMeta):
+class HistoryBackupServiceServicer(metaclass=_abc_1.ABCMeta):
     """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def LoadHistoryPolicies(
         self,
-        request: kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
+        request: _admin_pb2.LoadHistoryPoliciesRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse]]:
+    ) -> _typing.Union[_admin_pb2.LoadHistoryPoliciesResponse, _abc.Awaitable[_admin_pb2.LoadHistoryPoliciesResponse]]:
         """Creates the history policies of a backup, after BeginRestore and before the first batch. They
         replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
         cluster version 6.
         """
 
-    @abc.abstractmethod
+    @_abc_1.abstractmethod
     def LoadHistory(
         self,
-        request: kvstore.admin.v1.admin_pb2.LoadHistoryRequest,
+        request: _admin_pb2.LoadHistoryRequest,
         context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadHistoryResponse]]:
+    ) -> _typing.Union[_admin_pb2.LoadHistoryResponse, _abc.Awaitable[_admin_pb2.LoadHistoryResponse]]:
         """Like LoadRows, for the history of keys that those policies cover."""
 
-def add_HistoryBackupServiceServicer_to_server(servicer: HistoryBackupServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+def add_HistoryBackupServiceServicer_to_server(servicer: HistoryBackupServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
