@@ -3,7 +3,7 @@
 # Runs as uid 10001, needs only /data and a port, and works on a read-only root file system. BUILDER_IMAGE needs `cargo`,
 # CA certificates, and static glibc, which Debian installs with the compiler. RUNTIME_IMAGE needs a shell and the standard
 # utilities (docker-compose.yml uses them too), but no libraries.
-ARG BUILDER_IMAGE=rust:1.95-bookworm
+ARG BUILDER_IMAGE=rust:1.100-bookworm
 ARG RUNTIME_IMAGE=busybox:1.37
 # A profile from Cargo.toml. Releases use `dist`.
 ARG BUILD_PROFILE=dist

@@ -176,7 +176,7 @@ pub enum Output {
 }
 
 pub(super) fn name(value: &impl ValueEnum) -> String {
-    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    value.to_possible_value().map_or_default(|value| value.get_name().to_owned())
 }
 
 fn security(directory: &str) -> Result<CallerSecurity, String> {

@@ -155,12 +155,10 @@ pub(super) fn finish(trailers: Option<&HeaderMap>) -> Result<(), Failure> {
         return Ok(());
     }
     let code = status.to_str().ok().and_then(|text| text.parse().ok());
-    let message = trailers
-        .and_then(|trailers| trailers.get("grpc-message"))
-        .map(|text| {
+    let message =
+        trailers.and_then(|trailers| trailers.get("grpc-message")).map_or_default(|text| {
             percent_encoding::percent_decode(text.as_bytes()).decode_utf8_lossy().into_owned()
-        })
-        .unwrap_or_default();
+        });
     Err(Failure::Status(code.unwrap_or(tonic::Code::Unknown as i32), message))
 }
 

@@ -9,7 +9,7 @@
 //! Keys are numbers here, and [`super::wire::Messages`] formats them. The same seed gives the
 //! same keys.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::Distribution;

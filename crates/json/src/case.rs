@@ -64,7 +64,11 @@ mod tests {
         let mut folded = Vec::new();
         push_folded(&text, &mut folded);
         assert_eq!(
-            format!("{:x}", Sha256::digest(folded)),
+            Sha256::digest(folded)
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect::<Vec<_>>()
+                .concat(),
             "6e2f85c4e09cc2459f5235f4f1d65de211956be1cda92a753b80e13faa70f159"
         );
     }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::{Field, FieldTest, Limits, Patch, Pointer, Test, add, project};
 

@@ -247,7 +247,7 @@ impl Handler<'_> {
             consistent: cut.consistent,
             key_groups,
             has_leases: agent.may_have_leases().await,
-            access: access.map(Document::to_json).unwrap_or_default(),
+            access: access.map_or_default(Document::to_json),
             shards: cut.shards.into_iter().map(shard).collect(),
         })
     }

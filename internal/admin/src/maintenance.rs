@@ -93,7 +93,7 @@ impl Handler<'_> {
 
         let mut response = RevokeLeasesResponse::default();
         response.leases = page.leases;
-        response.next_page_token = page.next.map(|id| id.to_string()).unwrap_or_default();
+        response.next_page_token = page.next.map_or_default(|id| id.to_string());
         Ok(response)
     }
 

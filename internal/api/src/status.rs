@@ -79,7 +79,7 @@ fn public_message(error: &Error) -> Cow<'_, str> {
 
 /// Returns a message suffix with the current trace id, for finding the call in the log.
 fn trace_id_suffix() -> String {
-    current::trace_id().map(|id| format!(" (trace_id={id})")).unwrap_or_default()
+    current::trace_id().map_or_default(|id| format!(" (trace_id={id})"))
 }
 
 /// Returns the trace id of the current call. For an expected outcome such as a missing key, returns

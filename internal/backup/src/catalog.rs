@@ -96,8 +96,7 @@ impl Catalog {
         let mut rest =
             newest_first.skip_while(|(key, _)| !query.token.is_empty() && **key >= query.token);
         let mut page: Vec<_> = rest.by_ref().take(query.limit).collect();
-        let next_token =
-            rest.next().and(page.last()).map(|(key, _)| (*key).clone()).unwrap_or_default();
+        let next_token = rest.next().and(page.last()).map_or_default(|(key, _)| (*key).clone());
 
         if page.iter().any(|(_, entry)| entry.summary.is_none()) {
             let target = target().await?;

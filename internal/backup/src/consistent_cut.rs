@@ -127,7 +127,7 @@ impl Agent {
 
     pub(super) fn members(&self) -> Vec<NodeName> {
         let state = self.node().ok().and_then(|node| node.meta().state());
-        state.map(|state| state.members.keys().cloned().collect()).unwrap_or_default()
+        state.map_or_default(|state| state.members.keys().cloned().collect())
     }
 
     pub(super) fn route(&self, shard: u32) -> Result<&std::sync::Arc<ShardRoute>> {

@@ -131,7 +131,7 @@ pub(super) fn read(
                     emit(&key, value, intent_meta(version, lease), expires_at)?;
                 }
             }
-            let meta = StoredDocument::decode(entry.value).map(|it| it.meta()).unwrap_or_default();
+            let meta = StoredDocument::decode(entry.value).map_or_default(|it| it.meta());
             match StoredRow::read(entry.key, entry.value) {
                 Some(StoredRow::Document { key, value, .. }) => match fates.remove(key) {
                     None => emit(key, value, meta, entry.expires_at),

@@ -337,7 +337,7 @@ impl Scheduler {
 
 fn retention(state: &ClusterState) -> Retention {
     Retention {
-        backups: state.backups.as_ref().map(|plan| plan.keep).unwrap_or_default(),
+        backups: state.backups.as_ref().map_or_default(|plan| plan.keep),
         points: state.continuous_backup().map(ContinuousBackup::retention),
         is_schedule: true,
     }

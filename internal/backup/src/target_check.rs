@@ -41,7 +41,7 @@ pub(super) enum ProbeStep {
 impl TargetSettings {
     async fn probe(&self, id: Uuid, step: ProbeStep) -> Result<()> {
         let target = self.open_for_writing(Retries::Brief).await?;
-        let key_name = self.key()?.map(|key| key.name().as_bytes().to_vec()).unwrap_or_default();
+        let key_name = self.key()?.map_or_default(|key| key.name().as_bytes().to_vec());
         // Write outside the key's folder, because creating the folder binds the target to the key.
         let root = target.without_key();
 

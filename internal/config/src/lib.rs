@@ -357,8 +357,7 @@ fn apply(settings: &mut NodeSettings, item: &Item, text: &str) -> Result<(), Str
     let refuse = |secret: bool, not: keys::NotAllowed| {
         let value =
             if secret { "the value".to_owned() } else { format!("\"{}\"", names::shown(text)) };
-        let meant =
-            not.suggestion.map(|word| format!("; did you mean {word}?")).unwrap_or_default();
+        let meant = not.suggestion.map_or_default(|word| format!("; did you mean {word}?"));
         format!("{value} is not allowed: {}{meant}", not.allowed)
     };
     match &item.target {

@@ -31,7 +31,7 @@ impl Location {
     /// Returns the candidate files, lowest precedence first, each with whether it must exist.
     pub(super) fn files(&self, names: &[String], profile: Option<&str>) -> Vec<(PathBuf, bool)> {
         let within = |directory: &Path, names: &[String]| {
-            let tail = profile.map(|profile| format!("-{profile}")).unwrap_or_default();
+            let tail = profile.map_or_default(|profile| format!("-{profile}"));
             let file = |name| {
                 EXTENSIONS.map(|ending| (directory.join(format!("{name}{tail}.{ending}")), false))
             };
@@ -42,7 +42,7 @@ impl Location {
             (Self::File { path, must }, None) => vec![(path.clone(), *must)],
             (Self::File { path, .. }, Some(profile)) => {
                 let part = |part: Option<&std::ffi::OsStr>| {
-                    part.map(|part| part.to_string_lossy().into_owned()).unwrap_or_default()
+                    part.map_or_default(|part| part.to_string_lossy().into_owned())
                 };
                 let (stem, ending) = (part(path.file_stem()), part(path.extension()));
                 vec![(path.with_file_name(format!("{stem}-{profile}.{ending}")), false)]

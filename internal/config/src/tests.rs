@@ -64,7 +64,7 @@ impl World {
     }
 
     fn refusal(&self) -> String {
-        load(&self.sources).err().map(|error| error.to_string()).unwrap_or_default()
+        load(&self.sources).err().map_or_default(|error| error.to_string())
     }
 }
 

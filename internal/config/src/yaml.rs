@@ -131,20 +131,20 @@ struct Builder {
 impl Builder {
     fn event(&mut self, event: Event<'_>, line: u64) -> Result<(), YamlError> {
         match event {
-            Event::Scalar(text, style, anchor, _) => {
-                let null = style == ScalarStyle::Plain
+            Event::Scalar { value: text, style, anchor_id, .. } => {
+                let null = matches!(style, ScalarStyle::Plain { .. })
                     && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let content = if null { Content::Null } else { Content::Text(text.into_owned()) };
-                self.node(YamlNode { line, size: 1, depth: 1, content }, anchor)
+                self.node(YamlNode { line, size: 1, depth: 1, content }, anchor_id)
             }
-            Event::SequenceStart(_, anchor, _) => self.begin(line, anchor, false),
-            Event::MappingStart(_, anchor, _) => self.begin(line, anchor, true),
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceStart { anchor_id, .. } => self.begin(line, anchor_id, false),
+            Event::MappingStart { anchor_id, .. } => self.begin(line, anchor_id, true),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Some(open) = self.open.pop() else { return Ok(()) };
                 let anchor = open.anchor;
                 self.node(closed(open)?, anchor)
             }
-            Event::Alias(anchor) => match self.anchors.get(&anchor) {
+            Event::Alias { anchor_id, .. } => match self.anchors.get(&anchor_id) {
                 Some(node) => {
                     let node = node.clone();
                     self.node(node, 0)

@@ -398,7 +398,7 @@ impl Tls {
         let kind = if is_peer {
             let key =
                 channel.ok_or_else(|| io::Error::other("peer connections require TLS 1.3"))?;
-            let names = shown.as_ref().map(|facts| facts.names.clone()).unwrap_or_default();
+            let names = shown.as_ref().map_or_default(|facts| facts.names.clone());
             Kind::Peer(TlsInfo { key, names })
         } else {
             Kind::Caller

@@ -255,9 +255,7 @@ fn encode(span: traces::Span, nanos: impl Fn(Instant) -> u64) -> Span {
         trace_id: Bytes::copy_from_slice(place.trace.as_bytes()),
         span_id: Bytes::copy_from_slice(place.span.as_bytes()),
         trace_state: place.state,
-        parent_span_id: parent
-            .map(|parent| Bytes::copy_from_slice(parent.as_bytes()))
-            .unwrap_or_default(),
+        parent_span_id: parent.map_or_default(|parent| Bytes::copy_from_slice(parent.as_bytes())),
         name: name.into_owned(),
         kind: SpanKind::Server.into(),
         start_time_unix_nano: nanos(begun),

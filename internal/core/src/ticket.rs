@@ -62,7 +62,7 @@ impl Caller {
     /// command, which then must not be applied.
     pub fn take(&self) -> bool {
         let take = |state| matches!(state, QUEUED | LEADERLESS).then_some(TAKEN);
-        self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok()
+        self.state.try_update(Ordering::AcqRel, Ordering::Acquire, take).is_ok()
     }
 
     /// Marks a command as queued again after an execution attempt that definitely did not apply it,

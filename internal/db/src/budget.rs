@@ -358,7 +358,7 @@ impl Charge {
         let grown = |used: usize| {
             budget.allows(own, used - self.amount, amount, share).then_some(used + more)
         };
-        if budget.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, grown).is_err() {
+        if budget.used.try_update(Ordering::SeqCst, Ordering::SeqCst, grown).is_err() {
             budget.shortages.fetch_add(1, Ordering::Relaxed);
             return false;
         }

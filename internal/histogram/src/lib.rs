@@ -32,7 +32,7 @@ impl<T> Histogram<T> {
 
     /// Records `value` `count` times.
     pub fn record_n(&mut self, value: u64, count: u64) {
-        self.counts[(u64::BITS - value.leading_zeros()) as usize] += count;
+        self.counts[value.bit_width() as usize] += count;
     }
 
     /// Returns the number of recorded values and their percentiles.

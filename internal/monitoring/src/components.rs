@@ -102,6 +102,6 @@ impl Components {
         &self,
         counts: fn(&Replica) -> bool,
     ) -> Vec<(&'static str, usize)> {
-        self.node.get().map(|node| readiness::by_state(node, counts)).unwrap_or_default()
+        self.node.get().map_or_default(|node| readiness::by_state(node, counts))
     }
 }

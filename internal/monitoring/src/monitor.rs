@@ -184,7 +184,7 @@ impl Monitor {
     fn record_history(&mut self, syncs: &[u64], disk: Option<Space>) {
         let ended = SystemClock.steady();
         let Some(load) = self.recorder.sample(&self.metrics, syncs, Instant::now()) else { return };
-        let replicas = self.components.node().map(|node| node.status()).unwrap_or_default();
+        let replicas = self.components.node().map_or_default(|node| node.status());
         let sample = MetricsSample {
             apply_lag: replicas.iter().map(lag).max().unwrap_or(0),
             followers: replicas.iter().flat_map(follower_lags).collect(),

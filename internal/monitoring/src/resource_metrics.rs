@@ -55,7 +55,7 @@ pub fn watch(
         memtable.set(gauge(memtable_bytes));
         cache.set(gauge(status.memory_bytes.saturating_sub(memtable_bytes)));
 
-        let usage = data.as_deref().map(disk_usage_by_kind).unwrap_or_default();
+        let usage = data.as_deref().map_or_default(disk_usage_by_kind);
         for (kind, gauge_of_kind) in &disk {
             gauge_of_kind.set(gauge(usage.get(kind).copied().unwrap_or_default()));
         }

@@ -49,7 +49,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::Sha256;
 use uuid::Uuid;
 
@@ -202,7 +202,7 @@ impl ClientHandshake {
             version: PLAIN,
             node: who.node.0.clone(),
             incarnation: uuid_bytes(who.incarnation.0),
-            to: to.map(|to| to.0.clone()).unwrap_or_default(),
+            to: to.map_or_default(|to| to.0.clone()),
             nonce: random_bytes(),
             shards: who.shards,
             ..Hello::default()

@@ -31,7 +31,7 @@ impl TlsInfo {
         let key = key_of(stream).filter(|_| session.alpn_protocol().is_some());
         let key = key.ok_or("the server supports TLS but is not a kvstore node")?;
         let shown = session.peer_certificates().and_then(<[_]>::first);
-        let names = shown.map(facts).transpose()?.map(|facts| facts.names).unwrap_or_default();
+        let names = shown.map(facts).transpose()?.map_or_default(|facts| facts.names);
         Ok(Self { key, names })
     }
 

@@ -57,7 +57,7 @@ mod tests {
     fn answer() -> BoxFuture<'static, Bytes> {
         Box::pin(async {
             let id = current::known_trace_id();
-            id.map(|id| id.to_string()).unwrap_or_default().into()
+            id.map_or_default(|id| id.to_string()).into()
         })
     }
 

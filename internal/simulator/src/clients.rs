@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use linz::{Action, Answer, Outcome as Seen};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 

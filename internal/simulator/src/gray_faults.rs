@@ -64,7 +64,7 @@ impl GrayFault {
 
     fn set(self, cluster: &Cluster, nodes: &[NodeIndex], is_active: bool) {
         for &node in nodes {
-            let process = cluster.running(node).map(|running| running.process).unwrap_or_default();
+            let process = cluster.running(node).map_or_default(|running| running.process);
             match (self, is_active) {
                 (Self::HungDisk, true) => cluster.set_sync_delay_ms(node, u64::MAX),
                 (Self::SlowDisk, true) => cluster.set_sync_delay_ms(node, 1_400),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use linz::{Action, Answer, Outcome as Seen, STATES_MAX, Verdict, check};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::access;

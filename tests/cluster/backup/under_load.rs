@@ -33,7 +33,7 @@ impl Writer {
         let acknowledged = Arc::<AtomicU64>::default();
         let last = Arc::clone(&acknowledged);
         let task = tokio::spawn(async move {
-            for number in 1_u64.. {
+            for number in 1_u64..=u64::MAX {
                 for key in keys(number) {
                     let content = Some(put_request::Content::Value(number.to_string()));
                     let request_id = Some(format!("{key}={number}"));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::{Item, TxnRequest, TxnResponse, item, operation_result};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 

@@ -14,7 +14,7 @@ use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::{Consistency, GetRequest, PutRequest, get_response, put_request};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 

@@ -4,7 +4,7 @@
 //! shrinks and lets a wiped node rejoin under its old id, while nodes are killed and paused. Then a
 //! client and a node each create a backup, which is restored into a new cluster.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::Inconclusive;
 use crate::backup::jobs;

@@ -179,7 +179,7 @@ impl Probe {
 }
 
 async fn write(mut client: Client, key: String, probe: Arc<Probe>) {
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         if !client.connect().await {
             tokio::time::sleep(AGAIN_AFTER).await;
             continue;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::{IteratorRandom as _, SliceRandom as _};
 
 use crate::support::cluster::{Cluster, Setup};
@@ -397,7 +397,7 @@ struct Moving {
 
 async fn ends_of_moves(cluster: &Cluster) -> Moving {
     let mut moving = Moving::default();
-    let shards = cluster.seen().await.map(|seen| seen.shards).unwrap_or_default();
+    let shards = cluster.seen().await.map_or_default(|seen| seen.shards);
     for change in shards.into_iter().filter_map(|shard| shard.change) {
         moving.sources.extend(cluster.position(&change.from));
         moving.targets.extend(cluster.position(&change.to));

@@ -34,7 +34,7 @@ use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::router::shard_of;
 use linz::{Action, Outcome, Value};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 use tonic::transport::Channel;

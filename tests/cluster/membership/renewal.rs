@@ -1,7 +1,7 @@
 //! Node renewal under load: a node loses its data directory and rejoins under its old id, in a
 //! three-node cluster with three replicas.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
 use crate::Inconclusive;

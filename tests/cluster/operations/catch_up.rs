@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kvstore::proto::etcd::etcdserverpb::RangeRequest;
 use kvstore::proto::etcd::etcdserverpb::kv_client::KvClient;
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 use tonic_health::pb::health_check_response::ServingStatus;
 

@@ -13,7 +13,7 @@ use kvstore::storage::sled::{SledEnvironment, SledOptions};
 use kvstore::storage::{Direction, Durability, Environment, KeyRange, StorageEngine, WriteBatch};
 use kvstore::util::fs::RealFileSystem;
 use rand::rngs::SmallRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;
 
 use crate::WAIT_TIMEOUT;

@@ -92,7 +92,7 @@ pub(super) async fn puts_all(grpc: SocketAddr) {
 }
 
 fn reason(status: &Status) -> String {
-    status.get_error_details().error_info().map(|info| info.reason.clone()).unwrap_or_default()
+    status.get_error_details().error_info().map_or_default(|info| info.reason.clone())
 }
 
 /// Waits until the shard health endpoint returns the HTTP status `code`, and every shard in the

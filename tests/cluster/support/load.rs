@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use linz::{Action, Answer, History, Outcome, Value, Version};
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -168,9 +168,9 @@ impl Cluster {
     /// placement is not known yet.
     pub(crate) async fn holders(&self, shard: u32) -> Vec<SocketAddr> {
         let seen = self.seen().await;
-        let shards = seen.map(|seen| seen.shards).unwrap_or_default();
+        let shards = seen.map_or_default(|seen| seen.shards);
         let shard = shards.into_iter().find(|other| other.id == shard);
-        let names = shard.map(|shard| shard.replicas).unwrap_or_default();
+        let names = shard.map_or_default(|shard| shard.replicas);
         names.iter().filter_map(|name| Some(self.nodes[self.position(name)?].grpc)).collect()
     }
 

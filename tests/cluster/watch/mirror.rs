@@ -12,7 +12,7 @@ use kvstore::proto::v1::{
     scan_response,
 };
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 
 use crate::support::cluster::{Cluster, Setup};

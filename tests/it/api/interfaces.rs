@@ -9,7 +9,7 @@ use kvstore::proto::v1::scan_response::Content;
 use kvstore::proto::v1::{PutRequest, ScanRequest, put_request};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::support::cli::{kvstore, program, run};

@@ -136,7 +136,7 @@ impl Node {
             return Vec::new();
         };
         let listed = admin.list_shards(ListShardsRequest {}).await;
-        listed.map(|it| it.into_inner().shards).unwrap_or_default()
+        listed.map_or_default(|it| it.into_inner().shards)
     }
 
     pub(super) fn url(&self) -> String {

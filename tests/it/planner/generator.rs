@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use jiff::tz::Offset;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::ideal::ELEMENTS_MAX;
 use super::model::{
@@ -186,8 +186,7 @@ impl Generator {
 
     pub(super) fn index(&mut self, number: usize) -> Index {
         let count = self.pick(&[1, 1, 1, 2, 2, 2, 3, 4]);
-        let mut names: Vec<_> =
-            self.names().choose_multiple(&mut self.random, count).copied().collect();
+        let mut names: Vec<_> = self.names().sample(&mut self.random, count).copied().collect();
         if number == 1 && !names.contains(&"tags") {
             names[0] = "tags";
         }

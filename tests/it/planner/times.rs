@@ -1,7 +1,7 @@
 //! Times over the whole calendar, and the indexes and page tokens of queries that compare them.
 
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::model::Operator::{Equal, Less};

@@ -22,7 +22,7 @@ impl Aggregation {
     /// Asserts that the store returns the model's totals. An empty `index` lets the planner choose.
     pub(super) async fn check(&self, store: &Store, index: &str) {
         let context = format!("{self:?} with the index {index:?}");
-        let collation = self.group_by.map(|name| self.query.collation(name)).unwrap_or_default();
+        let collation = self.group_by.map_or_default(|name| self.query.collation(name));
 
         let mut expected = BTreeMap::<&Part, Vec<&Json>>::new();
         if self.group_by.is_none() {

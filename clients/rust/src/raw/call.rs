@@ -189,7 +189,7 @@ impl Client {
                 ));
             }
             let routing = self.shared.router.as_ref().zip(route);
-            let plan = routing.map(|(router, route)| router.plan(self, route)).unwrap_or_default();
+            let plan = routing.map_or_default(|(router, route)| router.plan(self, route));
             self.retry_loop(CallPolicy { timeout, ..policy }, deadline, plan, send).await
         })
     }
@@ -284,7 +284,7 @@ impl Client {
     /// lose the same node therefore advance only once, and do not cycle back to it.
     pub(super) fn fail_over_from(&self, target: &Target) {
         let peers = &self.shared.peers;
-        let _ = self.shared.turn.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |turn| {
+        let _ = self.shared.turn.try_update(Ordering::Relaxed, Ordering::Relaxed, |turn| {
             Arc::ptr_eq(&peers[turn % peers.len()], &target.peer).then(|| turn.wrapping_add(1))
         });
     }

@@ -135,7 +135,7 @@ impl Client {
     /// Directs later calls away from the `silent` node.
     fn replace(&self, silent: &Peer, substitute: &Peer) {
         let peers = &self.shared.peers;
-        let _ = self.shared.turn.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |turn| {
+        let _ = self.shared.turn.try_update(Ordering::Relaxed, Ordering::Relaxed, |turn| {
             let endpoint_at = |step: usize| &peers[turn.wrapping_add(step) % peers.len()].endpoint;
             let step = (1..peers.len()).find(|step| *endpoint_at(*step) == substitute.endpoint);
             (*endpoint_at(0) == silent.endpoint).then(|| turn.wrapping_add(step.unwrap_or(1)))

@@ -230,7 +230,7 @@ async fn read_responses(
 }
 
 fn ended(endpoint: &Endpoint, cause: Option<&Failure>) -> Failure {
-    let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
+    let cause = cause.map_or_default(|cause| format!(" ({cause})"));
     let message = format!("the session with {} has ended{cause}; open a new one", endpoint.url());
     Failure::new(Code::Unavailable, "", message, false)
 }

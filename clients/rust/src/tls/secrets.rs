@@ -73,7 +73,7 @@ pub(super) fn parse_token(file: &[u8]) -> Result<Option<String>, String> {
 mod tests {
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom as _;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
     use serde_json::Value;
 
     use super::*;

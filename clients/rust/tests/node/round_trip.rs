@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use kvstore_client::{Entry, ErrorKind, Result, Strict};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

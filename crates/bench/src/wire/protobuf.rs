@@ -24,7 +24,7 @@ fn write_varint(mut number: u64, out: &mut BytesMut) {
 }
 
 pub(super) const fn varint_bytes(number: u64) -> usize {
-    (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
+    (number | 1).bit_width().div_ceil(7) as usize
 }
 
 /// Returns the encoded size of a length-delimited field with a field number below 16 and `bytes` of

@@ -4,7 +4,7 @@ use std::fs;
 
 use kvstore_json::{Test, select};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use crate::differential::check;

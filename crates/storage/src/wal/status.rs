@@ -17,7 +17,7 @@ pub struct Histogram {
 
 impl Histogram {
     pub(super) fn observe(&mut self, value: u64) {
-        let bucket = (u64::BITS - value.saturating_sub(1).leading_zeros()) as usize;
+        let bucket = value.saturating_sub(1).bit_width() as usize;
         self.buckets[bucket.min(BUCKETS - 1)] += 1;
         self.sum = self.sum.saturating_add(value);
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::history::{FOLLOWERS_MAX, MetricsHistory, POINTS_MAX, SAMPLES_MAX};
 use super::*;

@@ -19,7 +19,7 @@ const CHANGE_RECORD: &str = "changed";
 /// Describes how users, roles and tokens differ between `before` and `after`. Tokens are identified
 /// by their id.
 pub(super) fn of_users(before: &Document, after: &Document) -> String {
-    let token = |hash: &str| TokenHash::parse(hash).map(|hash| hash.id()).unwrap_or_default();
+    let token = |hash: &str| TokenHash::parse(hash).map_or_default(|hash| hash.id());
     let mut changes = entries(&before.roles, &after.roles, |name| format!("role {name}"));
     changes.extend(entries(&before.users, &after.users, |name| format!("user {name}")));
     changes.extend(entries(&before.tokens, &after.tokens, |hash| format!("token {}", token(hash))));

@@ -198,7 +198,7 @@ fn describe(
     let mut index = Index::default();
     definition.name().clone_into(&mut index.name);
     definition.prefix().clone_into(&mut index.prefix);
-    index.pattern = definition.pattern().map(ToString::to_string).unwrap_or_default();
+    index.pattern = definition.pattern().map_or_default(ToString::to_string);
     index.fields = definition.expressions().iter().map(ToString::to_string).collect();
     if let Some(partition) = definition.partition() {
         index.segments = partition.segments.into();

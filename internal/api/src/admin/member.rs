@@ -116,7 +116,7 @@ impl Member {
 
     fn meta_voters(&self) -> Vec<u64> {
         let meta = self.node.get().and_then(|node| node.replica(GroupId::META));
-        meta.map(|replica| replica.voters()).unwrap_or_default()
+        meta.map_or_default(|replica| replica.voters())
     }
 
     /// Proposes `transition` to the cluster.
@@ -223,7 +223,7 @@ impl ClusterAdmin for Member {
     }
 
     fn damage(&self) -> Vec<String> {
-        self.node().map(|node| node.damage()).unwrap_or_default()
+        self.node().map_or_default(|node| node.damage())
     }
 
     fn backups(&self) -> Option<BackupPlan> {

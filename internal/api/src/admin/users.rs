@@ -217,7 +217,7 @@ fn list(document: &Document) -> GetAccessResponse {
     });
 
     let tokens = document.tokens.iter().map(|(hash, token)| admin::Token {
-        id: TokenHash::parse(hash).map(|hash| hash.id()).unwrap_or_default(),
+        id: TokenHash::parse(hash).map_or_default(|hash| hash.id()),
         user: token.user.clone(),
         ends_ms: token.ends,
         changed: encode_change(&token.changed),

@@ -84,7 +84,7 @@ impl EtcdService {
 
     async fn serve_proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
         let (request, call) = self.call(request)?;
-        let key = request.leader.as_ref().map(|leader| &leader.key[..]).unwrap_or_default();
+        let key = request.leader.as_ref().map_or_default(|leader| &leader.key[..]);
         let subject = call.etcd_subject(key).writing(key.len() + request.value.len());
         self.observed(Rpc::Txn, subject, async {
             let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER))?;
@@ -152,7 +152,7 @@ impl EtcdService {
 
     async fn serve_resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
         let (request, call) = self.call(request)?;
-        let key = request.leader.as_ref().map(|leader| &leader.key[..]).unwrap_or_default();
+        let key = request.leader.as_ref().map_or_default(|leader| &leader.key[..]);
         let subject = call.etcd_subject(key);
         self.observed(Rpc::Txn, subject, async {
             let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER))?;

@@ -11,7 +11,7 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::kv::txn;
 use crate::proto::v1::session_request::Operation;
@@ -25,7 +25,7 @@ const ALL_KEYS: u64 = 0;
 #[derive(Default)]
 pub(super) struct Keys {
     /// The keys that later reads must wait for.
-    written: SmallVec<[u64; 1]>,
+    written: SmallVec<u64, 1>,
     /// The keys that later writes must wait for.
     guarded: Vec<u64>,
 }
@@ -51,7 +51,7 @@ impl Keys {
             }
             Operation::RenewLeases(renewal) => Self::guarding(renewal.ids.clone()),
             Operation::RevokeLease(lease) => {
-                Self { written: smallvec![ALL_KEYS, lease.id], guarded: vec![ALL_KEYS] }
+                Self { written: SmallVec::from([ALL_KEYS, lease.id]), guarded: vec![ALL_KEYS] }
             }
             Operation::GrantLease(_) | Operation::ListLeases(_) => Self::default(),
         }
@@ -68,7 +68,7 @@ impl Keys {
     /// The keys of a write that may reach its shard later.
     fn updated<'k>(keys: impl IntoIterator<Item = &'k str>) -> Self {
         let guarded: Vec<_> = keys.into_iter().map(hash).collect();
-        Self { written: SmallVec::from_slice(&guarded), guarded }
+        Self { written: SmallVec::from(guarded.as_slice()), guarded }
     }
 }
 

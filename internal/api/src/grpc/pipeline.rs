@@ -197,7 +197,7 @@ impl Pipeline {
 
         let (trace, mut span) = self.tracer.begin(rpc.path());
         let admitted = self.admit(&call);
-        let memory = admitted.as_ref().map(|it| it.call.memory.clone()).unwrap_or_default();
+        let memory = admitted.as_ref().map_or_default(|it| it.call.memory.clone());
         let pipeline = Arc::clone(self);
 
         Box::pin(trace.scope(async move {

@@ -122,7 +122,7 @@ impl Api {
             call.memory.reserve_response(limit * LISTED_BYTES, call.deadline).await?;
             let user = lease_user(&call.caller);
             let leases = router.list_leases(from, &user, limit + 1, call.deadline).await?;
-            let next_page_token = leases.get(limit).map(|it| it.id.to_string()).unwrap_or_default();
+            let next_page_token = leases.get(limit).map_or_default(|it| it.id.to_string());
             let leases = leases.into_iter().take(limit).map(describe).collect();
             Ok(call.memory.settle(ListLeasesResponse { leases, next_page_token }))
         })

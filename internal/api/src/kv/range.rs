@@ -192,7 +192,7 @@ impl PagedRead<'_> {
             Some(id) => open.end(self.router, id, LAST_PAGE_KEPT),
             None => {}
         }
-        self.position.map(|position| self.query.token(&position)).unwrap_or_default()
+        self.position.map_or_default(|position| self.query.token(&position))
     }
 
     /// Returns the token that starts a watch of the same keys at the new snapshot.

@@ -44,7 +44,7 @@ pub(super) fn stored_scope(
 ) -> Result<KeyScope> {
     // A pattern ends with its delimiter.
     let delimiter = pattern.chars().last().filter(|it| it.is_ascii_punctuation() && *it != '*');
-    parse_scope(prefix, pattern, &delimiter.map(String::from).unwrap_or_default(), bytes_max)
+    parse_scope(prefix, pattern, &delimiter.map_or_default(String::from), bytes_max)
 }
 
 /// Returns the warning for a prefix that was probably meant as a pattern, or the empty string.

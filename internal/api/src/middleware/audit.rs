@@ -135,7 +135,7 @@ impl AuditedCall {
     }
 
     fn address(&self) -> String {
-        self.address.map(|address| address.to_string()).unwrap_or_default()
+        self.address.map_or_default(|address| address.to_string())
     }
 
     fn method(&self) -> String {
@@ -211,7 +211,7 @@ fn action(method: &Method, path: &str) -> Option<String> {
 }
 
 fn certificate_of(origin: Option<&Origin>) -> String {
-    origin.and_then(|origin| origin.certificate).map(String::from).unwrap_or_default()
+    origin.and_then(|origin| origin.certificate).map_or_default(String::from)
 }
 
 fn shortened(header: Option<&HeaderValue>) -> String {
@@ -266,10 +266,10 @@ impl Audit {
             user = caller.name().unwrap_or(ANONYMOUS),
             credential = caller.credential(),
             certificate = certificate_of(caller.origin()),
-            address = origin.map(AuditedCall::address).unwrap_or_default(),
-            forwarded_for = origin.map(AuditedCall::forwarded_for).unwrap_or_default(),
-            x_request_id = origin.map(AuditedCall::x_request_id).unwrap_or_default(),
-            method = origin.map(AuditedCall::method).unwrap_or_default(),
+            address = origin.map_or_default(AuditedCall::address),
+            forwarded_for = origin.map_or_default(AuditedCall::forwarded_for),
+            x_request_id = origin.map_or_default(AuditedCall::x_request_id),
+            method = origin.map_or_default(AuditedCall::method),
             action = "DeleteRange",
             resource = event.describe_restricted(),
             began_ms = event.time_ms,
@@ -297,7 +297,7 @@ impl Audit {
         let is_denial = matches!(error.kind(), Kind::Forbidden | Kind::Unauthenticated);
         if is_denial || error.why().is_some() || asked.action.is_some() {
             let key = error.metadata().iter().find(|(name, _)| *name == KEY_HASH);
-            let key = key.map(|(_, hash)| hash.as_str()).unwrap_or_default();
+            let key = key.map_or_default(|(_, hash)| hash.as_str());
             let why = error.why().unwrap_or_default();
             self.refused_for(caller, asked, (error.reason().as_str(), why), key);
         }

@@ -115,7 +115,7 @@ impl TraceOrigin {
     /// Returns the `tracestate`, which is meaningless without a valid `traceparent`.
     fn state(&self, headers: &HeaderMap) -> String {
         let read = |_| read_state(headers.get_all(TRACE_STATE).iter().map(HeaderValue::as_bytes));
-        self.parent.map(read).unwrap_or_default()
+        self.parent.map_or_default(read)
     }
 
     /// Begins the span of a sampled call.

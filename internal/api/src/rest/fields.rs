@@ -109,7 +109,7 @@ pub(crate) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<Cow<'a, s
         return Ok(query.into());
     }
     let members = match serde_json::from_slice::<Option<Members<'_>>>(content) {
-        Ok(members) => members.map(|Members(members)| members).unwrap_or_default(),
+        Ok(members) => members.map_or_default(|Members(members)| members),
         Err(error) => {
             let message = format!(
                 "this method takes its fields as parameters of the query, or as a JSON object in the body: {error}"

@@ -252,7 +252,7 @@ impl PointWriter {
 
     fn quota_catalog(&self) -> Result<QuotaCatalog> {
         let state = self.reads.agent.node()?.meta().state();
-        Ok(state.map(|state| state.quotas().clone()).unwrap_or_default())
+        Ok(state.map_or_default(|state| state.quotas().clone()))
     }
 
     /// True if the last point is recent, and no change log, catalog or user has changed since.

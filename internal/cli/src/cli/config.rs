@@ -95,7 +95,7 @@ fn show(output: &mut Output, values: &[ConfigRow], json: bool) -> Result<()> {
     }
     let heading = ["KEY", "VALUE", "ORIGIN"].map(str::to_owned).to_vec();
     let rows = values.iter().map(|shown| {
-        let ignored = shown.ignored.map(|why| format!(" (ignored: {why})")).unwrap_or_default();
+        let ignored = shown.ignored.map_or_default(|why| format!(" (ignored: {why})"));
         // Print an empty value as `""`. If the value column were blank, a reader could mistake the
         // next column, the setting's origin, for the value.
         let value = if shown.value.is_empty() { "\"\"" } else { &shown.value };

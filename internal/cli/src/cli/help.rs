@@ -46,7 +46,7 @@ pub(super) fn grouped(command: Command) -> Command {
         let _ = writeln!(template, "\n{heading}{title}:{heading:#}");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
-            let about = about.map(ToString::to_string).unwrap_or_default();
+            let about = about.map_or_default(ToString::to_string);
             let _ = writeln!(template, "  {literal}{name:<12}{literal:#} {about}");
         }
     }

@@ -52,7 +52,7 @@ impl History {
         let mut changes = ChangeReader::new(&self);
         let Some(mut change) = changes.next().await? else {
             let key = Notation::Etcd.quoted_key(&self.key);
-            let until = self.revision.map(|it| format!(" up to revision {it}")).unwrap_or_default();
+            let until = self.revision.map_or_default(|it| format!(" up to revision {it}"));
             let message = format!("KEY_NOT_FOUND: the history has no change of {key}{until}");
             changes.report_compaction();
             return Err(Error::Failed(message).with_code(Error::NOT_FOUND));

@@ -147,7 +147,7 @@ impl Create {
         request.pattern = self.pattern.unwrap_or_default();
         request.fields = fields.iter().map(Field::to_string).collect();
         request.segments = self.segments.unwrap_or(0);
-        request.delimiter = self.delimiter.map(String::from).unwrap_or_default();
+        request.delimiter = self.delimiter.map_or_default(String::from);
 
         let client = self.connection.client();
         if !self.yes {

@@ -190,7 +190,7 @@ impl Page {
         }
         output.finish()?;
         if !self.next_page_token.is_empty() {
-            let at = time.map(|time| format!("--at {time} ")).unwrap_or_default();
+            let at = time.map_or_default(|time| format!("--at {time} "));
             print_message(&format!("more follow: {at}--page-token {}", self.next_page_token));
         }
         Ok(())

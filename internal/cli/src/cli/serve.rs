@@ -41,7 +41,7 @@ fn greeting(config: &Config, etcd_port: Option<u16>) -> String {
     let grpc = std::net::SocketAddr::new(address, config.grpc.port);
     let grpc = if config.grpc.enabled { format!(", gRPC on {grpc}") } else { String::new() };
     let etcd = etcd_port.map(|port| std::net::SocketAddr::new(address, port));
-    let etcd = etcd.map(|etcd| format!(", the etcd API on {etcd}")).unwrap_or_default();
+    let etcd = etcd.map_or_default(|etcd| format!(", the etcd API on {etcd}"));
     format!(
         "kvstore is running a node until Ctrl-C: HTTP on {http}{grpc}{etcd}.\n\
          Its data is in {data}.\n\

@@ -88,7 +88,7 @@ impl Txn {
                     None
                 };
                 let (key, cause) =
-                    (&condition.key, cause.map(|cause| format!(": {cause}")).unwrap_or_default());
+                    (&condition.key, cause.map_or_default(|cause| format!(": {cause}")));
                 print_message(&format!("the condition on key {key:?} does not hold{cause}"));
             }
         }

@@ -48,11 +48,7 @@ pub(super) struct Retirement {
 impl Retirement {
     pub(super) fn new(expiry: Option<Arc<CertificateExpiry>>) -> Self {
         let left = expiry.as_ref().map(|expiry| expiry.ends.saturating_since(SystemClock.now()));
-        Self {
-            expiry,
-            lead: left.map(drain_lead).unwrap_or_default(),
-            revoked: CancellationToken::new(),
-        }
+        Self { expiry, lead: left.map_or_default(drain_lead), revoked: CancellationToken::new() }
     }
 
     /// Starts the steps early if the cluster revokes the certificate of `connection`.

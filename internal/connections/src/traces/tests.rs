@@ -165,7 +165,7 @@ async fn leader_and_follower(nodes: &[(Server, TempDir)]) -> (usize, usize) {
         let mut client = client(&nodes[0].0).await;
         let ring = client.get_ring(GetRingRequest {}).await;
         // The call fails until the new cluster has a version.
-        let ring = ring.map(tonic::Response::into_inner).unwrap_or_default();
+        let ring = ring.map_or_default(tonic::Response::into_inner);
         let leader = ring.placements.first().and_then(|placement| placement.leader);
         if let Some(leader) = leader.and_then(|leader| ring.nodes.get(leader as usize)) {
             let position = ["n1", "n2", "n3"].iter().position(|name| *name == leader.id);

@@ -68,7 +68,7 @@ impl Limits {
             let due = due.max(now) + step;
             (due <= now + SECOND).then_some(due)
         };
-        let taken = self.due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let taken = self.due.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
         taken.map(drop).map_err(|due| {
             let wait = Duration::from_nanos((due + step).saturating_sub(now + SECOND));
             let rate = self.rate;

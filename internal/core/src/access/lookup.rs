@@ -199,7 +199,7 @@ impl Table {
         let (mut tokens, mut certificates) = (HashMap::new(), HashMap::default());
         let mut users = HashMap::new();
         for (name, user) in document.iter().flat_map(|document| &document.users) {
-            let rights = document.map(|document| document.rights(user)).unwrap_or_default();
+            let rights = document.map_or_default(|document| document.rights(user));
             let (name, rights): (Arc<str>, _) = (name.as_str().into(), Arc::new(rights));
             if user.disabled || &*name == ANONYMOUS {
                 continue;

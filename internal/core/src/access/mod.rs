@@ -153,7 +153,7 @@ impl Caller {
 
     /// Describes the caller's credential without revealing any secret.
     pub fn credential(&self) -> String {
-        self.known.as_ref().map(|known| known.shown.to_string()).unwrap_or_default()
+        self.known.as_ref().map_or_default(|known| known.shown.to_string())
     }
 }
 

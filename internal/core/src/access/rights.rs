@@ -153,7 +153,7 @@ mod tests {
     /// Returns all keys of up to three letters, which is one letter longer than any prefix or range
     /// bound that the test generates.
     fn keys() -> Vec<Vec<u8>> {
-        let letters = [b'a', b'b', b'c'];
+        let letters = *b"abc";
         let mut keys = vec![Vec::new()];
         for length in 0..3 {
             let longer = keys.iter().filter(|key: &&Vec<u8>| key.len() == length);

@@ -151,7 +151,7 @@ const fn bucket(nanos: u64) -> usize {
     if micros <= 1 {
         return 0;
     }
-    let index = (u64::BITS - (micros - 1).leading_zeros()) as usize;
+    let index = (micros - 1).bit_width() as usize;
     if index < BOUNDED { index } else { BOUNDED }
 }
 

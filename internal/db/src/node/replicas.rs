@@ -181,7 +181,7 @@ impl Node {
             let version = self.meta.version();
             let outcome = self.reconcile_once(&mut work).await;
 
-            let failed = outcome.err().map(|error| error.to_string()).unwrap_or_default();
+            let failed = outcome.err().map_or_default(|error| error.to_string());
             if failed != work.failed && !failed.is_empty() {
                 logging::warn!("failed to create or erase replicas: {failed}; retrying");
             }

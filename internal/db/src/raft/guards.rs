@@ -70,7 +70,7 @@ impl TransferAttempts {
     pub(super) fn expire_after(&self, term: u64, successor: &NodeName, timeout: Duration) {
         let mut transfer = self.0.lock();
         let earlier = transfer.take().filter(|it| it.term == term);
-        let mut successors = earlier.map(|it| it.successors).unwrap_or_default();
+        let mut successors = earlier.map_or_default(|it| it.successors);
         successors.retain(|node| node != successor);
         successors.push(successor.clone());
 

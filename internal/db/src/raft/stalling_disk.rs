@@ -127,8 +127,7 @@ impl File for DiskFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.1.wait();
         let decrement = |count: usize| count.checked_sub(1);
-        if self.1.failing_reads.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok()
-        {
+        if self.1.failing_reads.try_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok() {
             return Err(io::Error::other("an injected read error"));
         }
         self.0.read_at(buffer, offset)

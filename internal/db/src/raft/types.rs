@@ -23,8 +23,7 @@ use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use openraft_rt_tokio::TokioWatch as Watch;
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng as _};
-use rand_core::TryRng;
+use rand::{Rng, SeedableRng as _, TryRng};
 
 use super::responder::Responder;
 #[cfg(any(test, feature = "simulation"))]
@@ -235,7 +234,7 @@ pub fn random_id() -> String {
     with_random(|random| format!("{:016x}{:016x}", random.next_u64(), random.next_u64()))
 }
 
-fn with_random<T>(draw: impl FnOnce(&mut dyn RngCore) -> T) -> T {
+fn with_random<T>(draw: impl FnOnce(&mut dyn Rng) -> T) -> T {
     SEEDED.with_borrow_mut(|seeded| match seeded {
         Some(seeded) => draw(&mut seeded.random),
         None => draw(&mut rand::rng()),

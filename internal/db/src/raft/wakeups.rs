@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 /// The workers to wake, without duplicates.
-type Workers = SmallVec<[Arc<Notify>; 8]>;
+type Workers = SmallVec<Arc<Notify>, 8>;
 
 thread_local! {
     /// `Some` while this thread has a [`WakeupBatch`].

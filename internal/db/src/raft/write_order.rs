@@ -25,7 +25,7 @@ pub struct WriteSequence(Arc<Mutex<SequenceState>>);
 #[derive(Debug, Default)]
 struct SequenceState {
     /// The numbers of the existing turns, in ascending order.
-    unfinished: SmallVec<[u64; 2]>,
+    unfinished: SmallVec<u64, 2>,
     last_issued: u64,
     /// The last write that may have been applied, or 0.
     last_applied: u64,

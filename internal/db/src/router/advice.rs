@@ -76,7 +76,7 @@ pub(super) fn with_advice(
             omits_filters.then(|| "it serves this ordering with any filter".to_owned())
         });
         let remark = remark.or_else(|| layout_remark(&index, query.range(), selection));
-        let remark = remark.map(|text| format!(" ({text})")).unwrap_or_default();
+        let remark = remark.map_or_default(|text| format!(" ({text})"));
         let message = format!("{problem}; create one{remark} with: {command}");
         return Error::new(reason, message).with("command", command);
     };

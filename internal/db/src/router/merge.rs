@@ -252,8 +252,7 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
 
     // Several nodes have totals only if a replica moved during the read, so a reread is good enough.
     let mut with_totals = pages.iter_mut().filter(|page| !page.totals.is_empty());
-    let totals =
-        with_totals.next().map(|page| std::mem::take(&mut page.totals)).unwrap_or_default();
+    let totals = with_totals.next().map_or_default(|page| std::mem::take(&mut page.totals));
     let lacks_totals = with_totals.next().is_some();
 
     let is_ordered = pages.iter().any(|page| page.sort_keys.is_some());

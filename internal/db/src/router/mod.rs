@@ -443,14 +443,14 @@ pub fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
                 .with("actual", actual)
         }
         Outcome::RequestIdReused => {
-            let id = id.map(RequestId::as_str).unwrap_or_default();
+            let id = id.map_or_default(RequestId::as_str);
             let message = format!(
                 "the request id {id:?} was used for a different write in the last 10 minutes; use a unique id for each write"
             );
             Error::new(Reason::InvalidRequestId, message)
         }
         Outcome::RetryInDoubt => {
-            let id = id.map(RequestId::as_str).unwrap_or_default();
+            let id = id.map_or_default(RequestId::as_str);
             let message = format!(
                 "the request id {id:?} was used before the shards were merged, and that write may or may not be this one; read the keys, or repeat the write with a new id"
             );

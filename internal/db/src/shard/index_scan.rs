@@ -288,7 +288,7 @@ impl<'a> DocumentFetcher<'a> {
 
 /// Returns the rows of the documents in `range`.
 pub(crate) fn document_rows(range: KeyRange<'_>) -> Range<RowKey> {
-    let end = range.end.map_or_else(|| RowKey::from_slice(&DOCUMENTS_END), document_key);
+    let end = range.end.map_or_else(|| RowKey::from(&DOCUMENTS_END), document_key);
     document_key(range.start)..end
 }
 

@@ -145,8 +145,8 @@ impl ChangeLogBounds {
         }
     }
 
-    pub(super) fn encode(self) -> SmallVec<[u8; 33]> {
-        let mut row = SmallVec::from_slice(
+    pub(super) fn encode(self) -> SmallVec<u8, 33> {
+        let mut row = SmallVec::from(
             [self.next, self.first, self.bytes].map(u64::to_le_bytes).as_flattened(),
         );
         row.push(
@@ -156,7 +156,7 @@ impl ChangeLogBounds {
                 | u8::from(self.is_continuous) << 3,
         );
         if self.is_etcd {
-            row.extend_from_slice(&self.compacted.map_or(0, |revision| revision + 1).to_le_bytes());
+            row.extend(&self.compacted.map_or(0, |revision| revision + 1).to_le_bytes());
         }
         row
     }
@@ -495,9 +495,7 @@ impl CommandBatch<'_> {
             let version = row.value.try_into().map_err(|_| malformed())?;
             // Keep an existing map entry, because a command of this batch may have written a newer
             // version for the same index row.
-            expiring
-                .entry(RowKey::from_slice(row.key))
-                .or_insert(Version(u64::from_le_bytes(version)));
+            expiring.entry(RowKey::from(row.key)).or_insert(Version(u64::from_le_bytes(version)));
 
             last = Some(time);
             count += 1;
@@ -563,9 +561,9 @@ pub(super) fn change_key(number: u64) -> [u8; 10] {
 }
 
 pub(super) fn expiry_key(time: Timestamp, key: &[u8]) -> RowKey {
-    let mut row = RowKey::from_slice(&EXPIRY);
-    row.extend_from_slice(&time.as_millis().to_be_bytes());
-    row.extend_from_slice(key);
+    let mut row = RowKey::from(&EXPIRY);
+    row.extend(&time.as_millis().to_be_bytes());
+    row.extend(key);
     row
 }
 

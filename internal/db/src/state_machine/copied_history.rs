@@ -82,7 +82,7 @@ impl CommandBatch<'_> {
             return Ok(());
         }
 
-        let key = RowKey::from_slice(&row.key);
+        let key = RowKey::from(row.key.as_ref());
         match (name.version, row.value.as_deref()) {
             (Some(_), None) => self.delete_row(key),
             (None, None) => {
@@ -123,7 +123,7 @@ impl CommandBatch<'_> {
         let mut scan = engine.scan(KeyRange::new(start, Some(end)), Direction::Forward)?;
         let mut keys = Vec::new();
         while let Some(row) = scan.next()? {
-            keys.push(RowKey::from_slice(row.key));
+            keys.push(RowKey::from(row.key));
         }
         drop(scan);
 

@@ -177,8 +177,7 @@ pub(super) fn put_revised(
     put_varint(events, revision);
 
     for record in [current, previous] {
-        let header =
-            record.map(|record| revised_header(&record.value, &record.meta)).unwrap_or_default();
+        let header = record.map_or_default(|record| revised_header(&record.value, &record.meta));
         let content = record.map_or(&[][..], |record| record.value.bytes());
         put_varint(events, (header.len() + content.len()) as u64);
         events.extend_from_slice(&header);

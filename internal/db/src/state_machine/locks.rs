@@ -532,8 +532,8 @@ pub(crate) fn decision_of(engine: &dyn Reader, id: TxnId) -> Result<Option<Decis
 }
 
 pub(super) fn lock_key(key: &[u8]) -> RowKey {
-    let mut row = RowKey::from_slice(&LOCK);
-    row.extend_from_slice(key);
+    let mut row = RowKey::from(&LOCK);
+    row.extend(key);
     row
 }
 
@@ -546,8 +546,8 @@ pub(super) fn decision_key(id: TxnId) -> RowKey {
 }
 
 fn of_id(prefix: [u8; 2], id: TxnId) -> RowKey {
-    let mut row = RowKey::from_slice(&prefix);
-    row.extend_from_slice(&id.0.to_be_bytes());
+    let mut row = RowKey::from(&prefix);
+    row.extend(&id.0.to_be_bytes());
     row
 }
 

@@ -88,22 +88,22 @@ const REQUEST_BYTES_MAX: usize = 17 + FINGERPRINT_BYTES + KEY_HASH_BYTES;
 pub(crate) const HEADER_BYTES: usize = 9;
 
 /// The key of an engine row. Most keys are short enough to be stored without a heap allocation.
-pub(crate) type RowKey = SmallVec<[u8; 64]>;
+pub(crate) type RowKey = SmallVec<u8, 64>;
 
 /// The key of a document's row.
 #[inline]
 pub fn document_key(key: &[u8]) -> RowKey {
     // Avoid `SmallVec::extend_from_slice`, which is slower because it uses the code for inserting
     // at an arbitrary position.
-    let mut row = RowKey::from_elem(DOCUMENT, 1 + key.len());
+    let mut row = smallvec::from_elem(DOCUMENT, 1 + key.len());
     row[1..].copy_from_slice(key);
     row
 }
 
 /// Returns the key of the row that records the outcome for a request id.
 pub(crate) fn request_key(id: &RequestId) -> RowKey {
-    let mut row = RowKey::from_slice(&REQUEST);
-    row.extend_from_slice(id.as_bytes());
+    let mut row = RowKey::from(&REQUEST);
+    row.extend(id.as_bytes());
     row
 }
 
@@ -143,16 +143,16 @@ pub fn document_row(value: &Value, version: Version, lease: Option<LeaseId>) -> 
 pub(super) fn revised_header(
     value: &Value,
     meta: &RecordMeta,
-) -> SmallVec<[u8; HEADER_BYTES + 24]> {
+) -> SmallVec<u8, { HEADER_BYTES + 24 }> {
     let version = Version(meta.mod_revision);
     let mut header = match meta.lease {
-        Some(lease) => SmallVec::from_slice(&leased_header(value, version, lease)),
-        None => SmallVec::<[u8; HEADER_BYTES + 24]>::from_slice(&document_header(value, version)),
+        Some(lease) => SmallVec::from(&leased_header(value, version, lease)),
+        None => SmallVec::from(&document_header(value, version)),
     };
 
     header[0] |= REVISED;
-    header.extend_from_slice(&meta.create_revision.to_le_bytes());
-    header.extend_from_slice(&meta.writes.to_le_bytes());
+    header.extend(&meta.create_revision.to_le_bytes());
+    header.extend(&meta.writes.to_le_bytes());
     header
 }
 
@@ -320,42 +320,42 @@ impl RecordedOutcome {
     ///
     /// A failed condition is recorded too, because an earlier attempt of the same request may still
     /// be in flight and must not be applied after the client has received a failure.
-    pub(crate) fn encode(&self) -> Option<SmallVec<[u8; REQUEST_BYTES_MAX]>> {
+    pub(crate) fn encode(&self) -> Option<SmallVec<u8, REQUEST_BYTES_MAX>> {
         let mut row = SmallVec::new();
         match &self.outcome {
             Outcome::Put { version } => {
                 row.push(OUTCOME_PUT);
-                row.extend_from_slice(&version.0.to_le_bytes());
+                row.extend(&version.0.to_le_bytes());
             }
             Outcome::Delete { deleted } => {
-                row.extend_from_slice(&[OUTCOME_DELETE, u8::from(*deleted)]);
+                row.extend(&[OUTCOME_DELETE, u8::from(*deleted)]);
             }
             Outcome::PutMany { count } => {
                 row.push(OUTCOME_PUT_MANY);
-                row.extend_from_slice(&count.to_le_bytes());
+                row.extend(&count.to_le_bytes());
             }
             Outcome::Mismatch { expected, actual } => {
                 row.push(OUTCOME_MISMATCH);
-                row.extend_from_slice(&expected.0.to_le_bytes());
-                row.extend_from_slice(&actual.0.to_le_bytes());
+                row.extend(&expected.0.to_le_bytes());
+                row.extend(&actual.0.to_le_bytes());
             }
             Outcome::DeleteMany { done, deleted, upto } => {
                 row.push(OUTCOME_DELETE_MANY);
-                row.extend_from_slice(&done.to_le_bytes());
-                row.extend_from_slice(&deleted.to_le_bytes());
-                row.extend_from_slice(&upto.0.to_le_bytes());
+                row.extend(&done.to_le_bytes());
+                row.extend(&deleted.to_le_bytes());
+                row.extend(&upto.0.to_le_bytes());
             }
             Outcome::Txn(outcome) => {
                 let mut bytes = Vec::new();
                 outcome.as_ref().clone().without_found().put(&mut bytes);
                 let mut tagged = vec![OUTCOME_TXN];
                 put_slice(&mut tagged, &bytes);
-                row.extend_from_slice(&tagged);
+                row.extend(&tagged);
             }
             Outcome::Lease(outcome) => {
                 let LeaseOutcome::Granted(id) = **outcome else { return None };
                 row.push(OUTCOME_GRANT);
-                row.extend_from_slice(&id.get().to_le_bytes());
+                row.extend(&id.get().to_le_bytes());
             }
             Outcome::RequestIdReused
             | Outcome::Done
@@ -378,9 +378,9 @@ impl RecordedOutcome {
         }
 
         if let Some(Fingerprint(bytes)) = &self.fingerprint {
-            row.extend_from_slice(bytes);
+            row.extend(bytes);
             if let Some(hash) = self.key_hash {
-                row.extend_from_slice(&hash.to_le_bytes());
+                row.extend(&hash.to_le_bytes());
             }
         }
         Some(row)

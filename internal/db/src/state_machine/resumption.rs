@@ -54,7 +54,7 @@ impl CommandBatch<'_> {
         }
 
         // A resumed attempt counts its parts from 0 again, but keeps the rows of earlier attempts.
-        let Some(row) = self.row(&RowKey::from_slice(&RESUMABLE))? else { return Ok(true) };
+        let Some(row) = self.row(&RowKey::from(&RESUMABLE))? else { return Ok(true) };
         let [first_attempt] = decode_numbers(&row)?;
         Ok(first_attempt == copying.attempt)
     }
@@ -66,7 +66,7 @@ impl CommandBatch<'_> {
         sequence: u64,
         state: &[u8],
     ) -> Result<bool> {
-        let key = RowKey::from_slice(&CHECKPOINT);
+        let key = RowKey::from(&CHECKPOINT);
         let header = [attempt, sequence];
         if let Some(row) = self.row(&key)? {
             let stored: [u64; 2] = decode_numbers(&row)?;
@@ -82,7 +82,7 @@ impl CommandBatch<'_> {
     /// Logs a touch for an unlocked key, which a copier may have sent while its TTL was suspended.
     pub(super) fn note_resumed_expiry(&mut self, key: &Key, version: Version) -> Result<()> {
         if self.head.mark.is_some()
-            && self.row(&RowKey::from_slice(&CHECKPOINT))?.is_some()
+            && self.row(&RowKey::from(&CHECKPOINT))?.is_some()
             && !injected_bugs::is(Bug::UnloggedUnlock)
         {
             self.note_touched(key, version);
@@ -96,13 +96,13 @@ impl CommandBatch<'_> {
         let next_change = self.head.history.map_or(0, |log| log.next);
 
         let row = [copy, origin.as_millis(), next_change].map(u64::to_le_bytes).concat();
-        self.put_row(RowKey::from_slice(&RESUMABLE), row, None);
+        self.put_row(RowKey::from(&RESUMABLE), row, None);
         true
     }
 
     /// Enters the state `mark`. Returns false if the target no longer has the rows of `copy`.
     pub(super) fn resume_copy(&mut self, copy: u64, mut mark: SplitState) -> Result<bool> {
-        let Some(row) = self.row(&RowKey::from_slice(&RESUMABLE))? else { return Ok(false) };
+        let Some(row) = self.row(&RowKey::from(&RESUMABLE))? else { return Ok(false) };
         let [stored, origin_ms, next_change] = decode_numbers(&row)?;
 
         // A target that opened for a failed switch may have expired keys that its source still has.
@@ -138,7 +138,7 @@ impl CommandBatch<'_> {
 
     /// Deletes only rows that exist, so that the batch is the same as in earlier releases.
     pub(super) fn forget_resumption(&mut self) -> Result<()> {
-        for key in ROWS.map(|key| RowKey::from_slice(&key)) {
+        for key in ROWS.map(|key| RowKey::from(&key)) {
             if self.row(&key)?.is_some() {
                 self.delete_row(key);
             }

@@ -169,7 +169,7 @@ impl CommandBatch<'_> {
         }
 
         // In a `Split::Rows` step, the rows that release 0.4.0 can read must replace the stored row.
-        let key = RowKey::from_slice(&row.key);
+        let key = RowKey::from(row.key.as_ref());
         let request = row.value.as_deref().and_then(RequestRecord::decode);
         if (is_merging || request_rows::is_merged(row))
             && let Some(expires_at) = expires_at

@@ -216,7 +216,7 @@ impl CommandBatch<'_> {
             }
             Operation::Add { key, by } => {
                 let current = self.current(key)?;
-                let lifetime = current.as_ref().map(LiveDocument::lifetime).unwrap_or_default();
+                let lifetime = current.as_ref().map_or_default(LiveDocument::lifetime);
                 add(current.as_ref(), *by).map(|(value, kind)| ValidatedOperation::Store {
                     key,
                     value,

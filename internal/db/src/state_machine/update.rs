@@ -56,7 +56,7 @@ impl CommandBatch<'_> {
         current: Option<&LiveDocument>,
         update: &Update,
     ) -> Result<ValidatedOperation<'t>, OperationError> {
-        let mut lifetime = current.map(LiveDocument::lifetime).unwrap_or_default();
+        let mut lifetime = current.map_or_default(LiveDocument::lifetime);
         let document = current.map_or(Some(&b"{}"[..]), json_of).ok_or(OperationError::NotJson);
 
         let (value, kind) = match update {

@@ -22,7 +22,7 @@ pub(super) struct Query(Vec<(String, String)>);
 impl Query {
     pub(super) fn parse(uri: &Uri) -> Self {
         let pairs = axum::extract::Query::try_from_uri(uri);
-        Self(pairs.map(|axum::extract::Query(pairs)| pairs).unwrap_or_default())
+        Self(pairs.map_or_default(|axum::extract::Query(pairs)| pairs))
     }
 
     fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {

@@ -40,7 +40,7 @@ pub(super) fn describe(
             || node.replica(group).is_some_and(|it| it.nodes_needing_snapshot().contains(name))
     };
     signals.at_risk = at_risk(state, is_up, &is_impaired);
-    let voters = meta.map(|meta| meta.voters()).unwrap_or_default();
+    let voters = meta.map_or_default(|meta| meta.voters());
     let members = state.members.iter().filter(|(_, member)| voters.contains(&member.meta));
     let up: Vec<_> = members.map(|(name, _)| name).filter(|name| is_up(name)).collect();
     if is_at_risk(&up, voters.len(), &|name| is_impaired(GroupId::META, name)) {
@@ -60,8 +60,7 @@ pub(super) fn describe(
         state.faulty_indexes().map(|(shard, name)| format!("{name} in {shard}")).collect();
 
     let programs = state.members.values().map(|member| member.program.as_ref());
-    let releases: BTreeSet<String> =
-        programs.map(|it| it.map(release).unwrap_or_default()).collect();
+    let releases: BTreeSet<String> = programs.map(|it| it.map_or_default(release)).collect();
     signals.releases = releases.into_iter().collect();
     statuses.iter().filter(|status| status.leads && is_led(status)).count()
 }

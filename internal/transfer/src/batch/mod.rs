@@ -231,7 +231,7 @@ fn preview(entry: &Entry, default_ttl: Option<u32>) -> String {
             format!("raw \"{}\"", hints::excerpt(&bytes.escape_ascii().to_string()))
         }
     };
-    let ttl = entry.ttl.or(default_ttl).map(|ttl| format!("  (ttl {ttl})")).unwrap_or_default();
+    let ttl = entry.ttl.or(default_ttl).map_or_default(|ttl| format!("  (ttl {ttl})"));
     format!("{}  {}{ttl}", visible(&entry.key, false), visible(&value, true))
 }
 

@@ -160,7 +160,7 @@ pub(super) async fn all(
         (Some(Rejection { line, mut failure }), _) => {
             let first = tally.failed.first().filter(|line| **line > 1);
             let complete =
-                first.map(|line| format!(", including all before line {line}")).unwrap_or_default();
+                first.map_or_default(|line| format!(", including all before line {line}"));
             let place = line.map_or_else(|| format!("{name}: "), |line| format!("{name}:{line}: "));
             failure.message = format!(
                 "{place}{}; {} stored{complete}",

@@ -48,7 +48,7 @@ impl CsvExport {
                 let projection = members(item).unwrap_or_default();
                 let cell = |pointer: &String| {
                     let member = projection.iter().find(|(name, _)| name == pointer);
-                    member.map(|(_, json)| encode(json)).unwrap_or_default()
+                    member.map_or_default(|(_, json)| encode(json))
                 };
                 print_row(
                     std::iter::once(encode_text(&item.key)).chain(pointers.iter().map(cell)),
@@ -111,7 +111,7 @@ pub fn print_table(
 ) -> Result<()> {
     print_header(pointers.iter().map(|it| Column::at(it)), output)?;
     for row in rows {
-        print_row(row.iter().map(|json| json.as_deref().map(encode).unwrap_or_default()), output)?;
+        print_row(row.iter().map(|json| json.as_deref().map_or_default(encode)), output)?;
     }
     Ok(())
 }

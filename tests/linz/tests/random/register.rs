@@ -234,7 +234,7 @@ impl World<'_, '_> {
 
 /// Returns the operations of a single-key history.
 pub(crate) fn operations(history: &History) -> Vec<Operation> {
-    history.keys().into_iter().next().map(|(_, operations)| operations).unwrap_or_default()
+    history.keys().into_iter().next().map_or_default(|(_, operations)| operations)
 }
 
 /// Returns a history of these operations.

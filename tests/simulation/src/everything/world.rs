@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use linz::lists::{Lists, Read};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::harness::{self, always, choices, get, is_caught, limit, put_text, random_shape, seeds};

@@ -1,7 +1,7 @@
 //! Clients write so rarely that Raft groups quiesce in between, while nodes crash, join and leave.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::harness::{Play, choices, random_shape, seeds};

@@ -75,7 +75,7 @@ async fn remove(router: &Router, key: Key) {
 
 fn counts(cluster: &Cluster) -> TenantCounts {
     let coordinator = cluster.leader(GroupId::META).and_then(|index| cluster.running(index));
-    coordinator.map(|running| running.node.tenant_counts()).unwrap_or_default()
+    coordinator.map_or_default(|running| running.node.tenant_counts())
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kvstore_json::{FieldTest, Pointer, Test};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::harness::seeds;
 use super::nodes::{Nodes, wide, within};

@@ -29,7 +29,7 @@ impl Bench {
             let Page { items, more } = self.page_in(&query).await.expect("it is kept");
             let last = items.last().map(|item| item.key.clone());
             found.extend(items.into_iter().map(|item| {
-                (item.key.into_string(), item.value.map(|value| text(&value)).unwrap_or_default())
+                (item.key.into_string(), item.value.map_or_default(|value| text(&value)))
             }));
             let Some(last) = last.filter(|_| more) else { return found };
             query = query.after(last.as_bytes());

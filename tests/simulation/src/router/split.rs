@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::harness::{self, choices, limit, seeds};

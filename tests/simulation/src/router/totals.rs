@@ -70,7 +70,7 @@ impl Reader {
             totals.sorted_groups().into_iter().map(describe).collect::<Vec<_>>().join(", ");
 
         let position = page.take_position().map(|last| query.token(&last));
-        self.token = position.map(|it| TotalsToken::encode(&it, &totals)).unwrap_or_default();
+        self.token = position.map_or_default(|it| TotalsToken::encode(&it, &totals));
     }
 
     async fn finish(&mut self, router: &Router) {

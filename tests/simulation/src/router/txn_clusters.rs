@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use linz::{Action, Answer, Outcome as Seen};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::harness::{self, SHARED, always, choices, get, limit, put_text, random_shape, seeds};

@@ -77,7 +77,7 @@ impl DiskSpaceGuard {
         let cost = (batch.size_bytes() as u64 * DISK_BYTES_PER_BYTE).max(COST_BYTES_MIN);
         let spend = |credit: u64| credit.checked_sub(cost);
         let credit = &self.credit_bytes;
-        if credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
+        if credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok() {
             return Ok(());
         }
         self.query_free_space(fs, directory, cost, reserve_for(batch, self.reserve_bytes))

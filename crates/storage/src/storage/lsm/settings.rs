@@ -96,7 +96,7 @@ impl LsmOptions {
     #[cfg(any(test, feature = "testing"))]
     pub fn tiny(seed: u64) -> Self {
         use rand::rngs::StdRng;
-        use rand::{Rng as _, SeedableRng as _};
+        use rand::{RngExt as _, SeedableRng as _};
 
         let mut random = StdRng::seed_from_u64(seed);
         let mut options = Self::new(seed);

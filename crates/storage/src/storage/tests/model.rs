@@ -360,7 +360,7 @@ impl Run {
             }
         }
         let now = clock.map(|by| self.model.clock.saturating_add_signed(by));
-        batch.advance_clock(now.map(Timestamp::from_millis).unwrap_or_default());
+        batch.advance_clock(now.map_or_default(Timestamp::from_millis));
         let seqno = self.engine().write(&batch, durability).expect("writes");
         if batch.is_empty() {
             assert!(seqno >= self.newest, "numbers never fall");

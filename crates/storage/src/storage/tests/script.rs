@@ -311,7 +311,6 @@ fn describe(output: &mut String, entry: EntryRef<'_>) {
         format!("\"{}\"", bytes.escape_ascii())
     };
     let (key, value) = (shown(entry.key), shown(entry.value));
-    let expiry =
-        entry.expires_at.map(|at| format!(" until {}", at.as_millis())).unwrap_or_default();
+    let expiry = entry.expires_at.map_or_default(|at| format!(" until {}", at.as_millis()));
     writeln!(output, "{key} = {value}{expiry}").expect("a string takes any text");
 }

@@ -72,7 +72,7 @@ impl Member {
     }
 
     fn replica_statuses(&self) -> BTreeMap<u32, Status> {
-        let seen = self.node().map(|node| node.status()).unwrap_or_default();
+        let seen = self.node().map_or_default(|node| node.status());
         seen.into_iter().map(|status| (status.group.0, status)).collect()
     }
 
@@ -167,12 +167,12 @@ impl Member {
             state: word.to_owned(),
             replicas: count(state.numbered().filter(is_on).count()),
             leaders: count(leaders.iter().flatten().filter(|leader| *leader == name).count()),
-            zone: member.zone.as_ref().map(|zone| zone.0.clone()).unwrap_or_default(),
+            zone: member.zone.as_ref().map_or_default(|zone| zone.0.clone()),
             weight: member.weight.0.into(),
             moving: count(moving),
             meta_voter: meta_voters.contains(&member.meta),
             detail,
-            release: member.program.as_ref().map(|it| it.release.clone()).unwrap_or_default(),
+            release: member.program.as_ref().map_or_default(|it| it.release.clone()),
             newest_version: member.program.as_ref().map_or(1, |program| program.newest),
         }
     }
@@ -211,10 +211,7 @@ impl Member {
             replicas.extend(shard.learners.clone());
             admin::Shard {
                 id: number,
-                leader: self
-                    .current_leader(&state, id, status)
-                    .map(|node| node.0)
-                    .unwrap_or_default(),
+                leader: self.current_leader(&state, id, status).map_or_default(|node| node.0),
                 replicas: names(&replicas),
                 voters: names(&voters),
                 learners: names(&shard.learners),
@@ -258,8 +255,8 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
         (false, _) => "copying",
     };
     ShardChange {
-        from: from.map(|node| node.0.clone()).unwrap_or_default(),
-        to: to.map(|(_, node)| node.0.clone()).unwrap_or_default(),
+        from: from.map_or_default(|node| node.0.clone()),
+        to: to.map_or_default(|(_, node)| node.0.clone()),
         step: step.to_owned(),
         entries_behind,
         progress,

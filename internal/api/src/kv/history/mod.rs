@@ -45,6 +45,6 @@ impl Api {
 
         // After a recovery, only the shards have the policies until the cluster adopts them.
         let inherited = node.newest_history_catalog();
-        Ok(inherited.map(Arc::unwrap_or_clone).unwrap_or_default())
+        Ok(inherited.map_or_default(Arc::unwrap_or_clone))
     }
 }

@@ -137,7 +137,7 @@ fn stored(item: ReadItem) -> Event {
 mod tests {
     use kvstore_json::Pointer;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
     use crate::budget::testing::{expensive_document, field_test, seeds};

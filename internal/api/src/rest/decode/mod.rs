@@ -37,7 +37,7 @@ const PARAMETERS_MAX: usize = 128;
 const QUERY_OVERRIDES: [&str; 4] = ["BatchGet", "Txn", "Poll", "AddToken"];
 
 /// The fields of one message that have been set.
-type FieldSet = SmallVec<[&'static Field; 8]>;
+type FieldSet = SmallVec<&'static Field, 8>;
 
 /// The parts of a request.
 pub(super) struct Input<'a> {
@@ -193,9 +193,7 @@ impl Input<'_> {
             }
             if parent.is_none() {
                 let mut ahead = *reader;
-                self.check_path(field, || {
-                    ahead.raw().map(fields::unquoted).unwrap_or_default().into()
-                })?;
+                self.check_path(field, || ahead.raw().map_or_default(fields::unquoted).into())?;
             }
 
             if !field.is_list {

@@ -128,7 +128,7 @@ impl Allow {
 
         let mut request = AllowCertificatesRequest::default();
         request.user.clone_from(user);
-        request.id = id.map(String::from).unwrap_or_default();
+        request.id = id.map_or_default(String::from);
         request.all = self.all;
         let client = self.look.connection.client();
         let pending = client.allow_certificates(request).await.map_err(explain)?.pending;

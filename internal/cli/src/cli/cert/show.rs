@@ -43,7 +43,7 @@ pub(super) fn run(path: &Path, form: &OutputArgs, output: &mut Output) -> Result
         let ends = certificate.info.ends;
         let left = ends.saturating_since(now).as_secs() / (24 * 60 * 60);
         let left = if ends <= now { "ended".to_owned() } else { left.to_string() };
-        let id = certificate.id.map(String::from).unwrap_or_default();
+        let id = certificate.id.map_or_default(String::from);
         rows.push(vec![
             name,
             date(ends),
@@ -74,5 +74,5 @@ fn certificate_files(path: &Path) -> Result<Vec<PathBuf>> {
 fn date(time: Timestamp) -> String {
     let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
     let time = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);
-    time.to_zoned(jiff::tz::TimeZone::UTC).date().to_string()
+    jiff::tz::Offset::UTC.to_datetime(time).date().to_string()
 }

@@ -108,7 +108,7 @@ impl Rollback {
             0 => "of the deleted key".to_owned(),
             _ => format!("in place of version {replaced}"),
         };
-        let expiry = ttl.map(|ttl| format!(", with a TTL of {}", period(ttl))).unwrap_or_default();
+        let expiry = ttl.map_or_default(|ttl| format!(", with a TTL of {}", period(ttl)));
         output.line(&format!("{outcome} {before}{expiry}"))?;
 
         let old = current.and_then(|it| it.content);

@@ -180,7 +180,7 @@ fn operation(change: &KeyVersion) -> &'static str {
 
 fn heading(change: &KeyVersion, has_key: bool) -> String {
     let user = if change.user.is_empty() { "-" } else { &change.user };
-    let restored = change.restored_version.map(|it| format!(" to {it}")).unwrap_or_default();
+    let restored = change.restored_version.map_or_default(|it| format!(" to {it}"));
     let removed = change.previous_version.filter(|_| change.deleted);
 
     // The key follows the user, so that a crafted key cannot pose as another author.

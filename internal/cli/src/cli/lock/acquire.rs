@@ -52,8 +52,7 @@ impl Lock {
         };
         let on_wait = |holder: &Item| {
             announcement.call_once(|| {
-                let lease =
-                    holder.lease.map(|id| format!(", held by lease {id}")).unwrap_or_default();
+                let lease = holder.lease.map_or_default(|id| format!(", held by lease {id}"));
                 print_message(&format!("waiting for the lock {name:?}{lease}"));
             });
             check_expiry(holder.lease, holder.ttl);

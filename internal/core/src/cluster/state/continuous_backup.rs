@@ -107,7 +107,7 @@ impl ClusterState {
         }
 
         let earlier = self.continuous_backup.take();
-        let (error, unknown) = earlier.map(|it| (it.error, it.unknown)).unwrap_or_default();
+        let (error, unknown) = earlier.map_or_default(|it| (it.error, it.unknown));
         self.continuous_backup =
             Some(ContinuousBackup { retention_seconds, interval_seconds, error, unknown });
         Ok(())

@@ -85,7 +85,7 @@ fn commands() -> impl Strategy<Value = Command> {
         8 => Change::Reshard(Reshard::Resume { attempt, copy: number }),
         9 => Change::Reshard(Reshard::DropLeases { attempt }),
         10 => {
-            let state = rows.first().map(|row| row.key.clone()).unwrap_or_default();
+            let state = rows.first().map_or_default(|row| row.key.clone());
             Change::Reshard(Reshard::Checkpoint { attempt, sequence: number, state })
         }
         _ => Change::Reshard(Reshard::Rows { attempt, source, number, rows }),

@@ -186,7 +186,7 @@ impl SamplingBudget {
             _ if now & u64::from(u32::MAX) < CLIENT_SAMPLED_MAX => Some(now + 1),
             _ => None,
         };
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok()
     }
 }
 

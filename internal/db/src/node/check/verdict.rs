@@ -249,7 +249,7 @@ impl GroupReport {
             node: replica.node.0.clone(),
             result: replica.status.as_str().to_owned(),
             detail: replica.detail.clone(),
-            hash: replica.digest.map(|it| format!("{:016x}", it.hash)).unwrap_or_default(),
+            hash: replica.digest.map_or_default(|it| format!("{:016x}", it.hash)),
             keys: replica.digest.map_or(0, |digest| digest.keys),
             verified_bytes: replica.verified_bytes,
             replacing: replica.is_replacing,

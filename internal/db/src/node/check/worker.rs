@@ -107,7 +107,7 @@ impl Worker {
 
     /// Returns the faulty indexes that a job has found.
     pub(super) fn index_faults(&self, id: u64) -> Vec<IndexFault> {
-        self.jobs.lock().get(&id).map(|job| job.index_faults.clone()).unwrap_or_default()
+        self.jobs.lock().get(&id).map_or_default(|job| job.index_faults.clone())
     }
 
     /// Updates the rate limiter after a read step that began at time `started` and read `bytes`

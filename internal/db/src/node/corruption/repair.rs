@@ -193,7 +193,7 @@ impl Node {
         let stays = |peer: &&ReplicaReport| {
             peer.status == ReplicaStatus::Ok || peer.is_running && peer.replica > own
         };
-        let voters = self.replica(GroupId::META).map(|meta| meta.voters()).unwrap_or_default();
+        let voters = self.replica(GroupId::META).map_or_default(|meta| meta.voters());
         if 2 * peers.iter().filter(stays).count() <= voters.len() {
             return Err(Error::new(Reason::NoQuorum, AWAITS_QUORUM));
         }

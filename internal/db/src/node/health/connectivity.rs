@@ -330,7 +330,7 @@ impl LinkMonitor {
     /// Returns the faults that the peer `node` reports, or `None` if the link to it is down.
     pub(super) fn connectivity_of(&self, node: &NodeName) -> Option<Connectivity> {
         let peer = self.peers.get(node).filter(|peer| !peer.meter.is_down())?;
-        Some(peer.report().map(|report| report.connectivity).unwrap_or_default())
+        Some(peer.report().map_or_default(|report| report.connectivity))
     }
 
     pub(super) fn faults(&self) -> BTreeMap<NodeName, LinkFault> {

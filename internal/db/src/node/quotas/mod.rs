@@ -84,7 +84,7 @@ impl Node {
     }
 
     fn receive_tenants(&self, report: TenantReport) -> ReportReceipt {
-        self.watchlist().map(|mut watchlist| watchlist.receive(report)).unwrap_or_default()
+        self.watchlist().map_or_default(|mut watchlist| watchlist.receive(report))
     }
 }
 

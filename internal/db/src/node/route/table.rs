@@ -382,7 +382,7 @@ pub impl Node {
 
     /// Returns the routes of the current layout by position. Empty until the node has a state.
     fn current_routes(&self) -> &[Arc<ShardRoute>] {
-        self.routes.history.latest().map(|it| self.routes.layout(it.current)).unwrap_or_default()
+        self.routes.history.latest().map_or_default(|it| self.routes.layout(it.current))
     }
 
     /// Returns the routes of the current and the next layout, and of all other local replicas.

@@ -150,7 +150,8 @@ impl PrefetchProgress {
 pub(super) fn if_cached<T>(compute: impl FnOnce() -> T) -> Option<T> {
     #[cfg(any(test, feature = "simulation"))]
     if super::types::is_seeded() {
-        return Some(compute()).filter(|_| !simulated::computation_misses());
+        let result = compute();
+        return (!simulated::computation_misses()).then_some(result);
     }
 
     without_disk(compute)

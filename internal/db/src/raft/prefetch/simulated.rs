@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::recorder::MissedRead;

@@ -12,6 +12,7 @@
 //! (`reads.rs`), which wait for elections and report errors. A single shard uses only those, and
 //! its forwarded reads use the scheduler only while the node is busy.
 
+use std::iter::repeat_n;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -47,7 +48,7 @@ const INTERVAL_MAX: Duration = Duration::from_millis(8);
 const SMOOTHING: u32 = 32;
 
 /// One read index per replica of a read, or `None` where the read is not confirmed.
-type ReadIndexes = SmallVec<[Option<LogId>; 1]>;
+type ReadIndexes = SmallVec<Option<LogId>, 1>;
 
 /// The handle to a node's read task, which ends when the handle is dropped.
 pub(crate) struct ReadScheduler {
@@ -83,7 +84,7 @@ impl Drop for LoadGuard<'_> {
 
 enum Job {
     /// The references are weak, so that a slow peer cannot keep a removed replica's files open.
-    Confirm(SmallVec<[(GroupId, Weak<Replica>); 1]>, Arc<PendingRead>),
+    Confirm(SmallVec<(GroupId, Weak<Replica>), 1>, Arc<PendingRead>),
     Forward(ForwardedRead),
 }
 
@@ -166,11 +167,11 @@ impl ReadScheduler {
     /// Returns the read indexes of `replicas`, from checks that start after this call.
     pub(super) async fn read_indexes(
         &self,
-        replicas: SmallVec<[(GroupId, Weak<Replica>); 1]>,
+        replicas: SmallVec<(GroupId, Weak<Replica>), 1>,
     ) -> ReadIndexes {
         let _counted = LoadGuard::new(&self.load);
         let read = Arc::new(PendingRead {
-            indexes: Mutex::new(smallvec![None; replicas.len()]),
+            indexes: Mutex::new(repeat_n(None, replicas.len()).collect()),
             remaining: AtomicUsize::new(replicas.len()),
             done: Notify::new(),
         });

@@ -12,7 +12,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{ReadPolicy, ServerState};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::leadership::Leader;
@@ -52,7 +52,7 @@ impl Replica {
 
         let mut index = None;
         if let Some((scheduler, this)) = self.read_scheduler() {
-            index = scheduler.read_indexes(smallvec![(self.group, this.clone())]).await[0];
+            index = scheduler.read_indexes(SmallVec::from([(self.group, this.clone())])).await[0];
         }
         if index.is_none() {
             index = self.reads.confirm().await?;

@@ -294,7 +294,7 @@ impl StandaloneWriter {
 
     /// Returns the shard's secondary indexes.
     pub(crate) fn index_catalog(&self) -> IndexCatalog {
-        self.replica.state.indexes().map(|catalog| catalog.definitions()).unwrap_or_default()
+        self.replica.state.indexes().map_or_default(|catalog| catalog.definitions())
     }
 
     /// True if the shard has ever had a secondary index, a history policy or a quota.

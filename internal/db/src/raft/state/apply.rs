@@ -341,7 +341,7 @@ impl ReplicaState {
         commands: impl Iterator<Item = &'c Command> + Clone,
     ) -> Vec<RewriteCost> {
         let run = self.execute_dry(stamp, self.rules(), None, commands);
-        run.map(|run| run.effect.rewrites).unwrap_or_default()
+        run.map_or_default(|run| run.effect.rewrites)
     }
 
     /// Returns the bytes that the engines of all groups have yet to write to the disk.

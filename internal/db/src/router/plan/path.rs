@@ -67,7 +67,7 @@ impl AccessPath<'_> {
         let mut bound = concat(&[&self.section_prefix(range), leading, sort_key]);
         match key.strip_prefix(self.scope) {
             Some(rest) => {
-                bound.extend_from_slice(rest);
+                bound.extend(rest);
                 bound.extend((direction == Direction::Forward).then_some(0));
             }
             None if key < self.scope => {}

@@ -262,7 +262,7 @@ fn split_at_containers(hashed: &mut Vec<EntryRange>, ordinary: Vec<EntryRange>) 
 pub(super) fn concat(parts: &[&[u8]]) -> RowKey {
     let mut joined = RowKey::with_capacity(parts.iter().map(|part| part.len()).sum());
     for part in parts {
-        joined.extend_from_slice(part);
+        joined.extend(*part);
     }
     joined
 }

@@ -62,7 +62,7 @@ pub(super) async fn coordinate(router: &Router, node: &Node) {
 
 /// Sums all changed tenants, and one batch of the backlog.
 async fn run_round(router: &Router, node: &Node) {
-    let changed = node.watchlist().map(|mut list| list.take_changed()).unwrap_or_default();
+    let changed = node.watchlist().map_or_default(|mut list| list.take_changed());
     for tenants in changed {
         reconcile(router, node, &tenants, STRAGGLER_WAIT).await;
     }

@@ -11,7 +11,7 @@ use crate::storage::Direction;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Position {
     /// The sort key, followed by the key.
-    bytes: SmallVec<[u8; 64]>,
+    bytes: SmallVec<u8, 64>,
     sort_key_bytes: usize,
 }
 
@@ -40,7 +40,7 @@ impl Position {
     pub(super) fn new(sort_key: &[u8], scope: &[u8], rest: &[u8]) -> Self {
         let mut position = Self::default();
         position.set(sort_key, scope);
-        position.bytes.extend_from_slice(rest);
+        position.bytes.extend(rest);
         position
     }
 
@@ -48,9 +48,9 @@ impl Position {
     pub(super) fn set(&mut self, sort_key: &[u8], key: &[u8]) {
         self.bytes.clear();
         if !sort_key.is_empty() {
-            self.bytes.extend_from_slice(sort_key);
+            self.bytes.extend(sort_key);
         }
-        self.bytes.extend_from_slice(key);
+        self.bytes.extend(key);
         self.sort_key_bytes = sort_key.len();
     }
 

@@ -165,7 +165,7 @@ fn encode_totals(tallies: &[Tally<'_>]) -> Result<Option<Vec<u8>>> {
 }
 
 /// Splits the term of an entry into the sort keys of its fields.
-fn sort_keys(mut term: &[u8]) -> SmallVec<[&[u8]; 4]> {
+fn sort_keys(mut term: &[u8]) -> SmallVec<&[u8], 4> {
     std::iter::from_fn(|| term.split_off(..sort_key_len(term)?)).collect()
 }
 

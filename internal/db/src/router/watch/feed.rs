@@ -131,7 +131,7 @@ pub(super) struct EtcdEvents {
 }
 
 /// A list of changes. A watcher that keeps up usually reads a single change, without allocating.
-pub(super) type ChangeList = SmallVec<[Arc<Change>; 2]>;
+pub(super) type ChangeList = SmallVec<Arc<Change>, 2>;
 
 impl EtcdEvents {
     /// Returns the events, or `None` if the row is not a valid change of etcd mode.

@@ -47,7 +47,7 @@ pub(super) struct Index {
 pub(super) struct PendingShards {
     /// The first sequence number to read in each shard, sorted by shard. The watcher may skip all
     /// earlier changes.
-    pub(super) from: Mutex<SmallVec<[(ShardId, u64); 1]>>,
+    pub(super) from: Mutex<SmallVec<(ShardId, u64), 1>>,
     watcher: AtomicWaker,
 }
 

@@ -123,7 +123,7 @@ pub struct Watcher {
     selection: Option<Arc<Selection>>,
     /// The layout of the cursors, which may be retired.
     slices: ShardMap,
-    cursors: SmallVec<[Cursor; 1]>,
+    cursors: SmallVec<Cursor, 1>,
     /// The ends of the change logs after the state scan. No resume token is issued before them,
     /// because the scan ran concurrently with earlier changes and may reflect only some of them.
     scan_end: Option<Box<Milestone>>,
@@ -341,7 +341,7 @@ fn token_at(
     router: &Router,
     fingerprint: u64,
     slices: ShardMap,
-    positions: SmallVec<[Position; 1]>,
+    positions: SmallVec<Position, 1>,
 ) -> Result<Token> {
     let route = router.base_route();
     let format = if route.allows_token_checksums() { Format::WithChecksums } else { Format::Plain };

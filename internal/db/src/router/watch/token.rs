@@ -45,7 +45,7 @@ pub(super) struct Token {
     /// The key group rule is not encoded, because it is fixed for a given cluster and shards.
     pub(super) slices: ShardMap,
     /// The position in each watched shard, in shard order.
-    pub(super) positions: SmallVec<[Position; 1]>,
+    pub(super) positions: SmallVec<Position, 1>,
 }
 
 impl Token {
@@ -112,7 +112,7 @@ impl Token {
         let mut number = || u32::try_from(cursor.varint()?).ok();
         let slices = ShardMap::ungrouped(number()?, number()?);
 
-        let mut positions = SmallVec::<[Position; 1]>::new();
+        let mut positions = SmallVec::<Position, 1>::new();
         for _ in 0..cursor.varint()? {
             positions.push(Position { next: cursor.varint()?, checksum: None });
         }

@@ -35,7 +35,7 @@ pub struct ChangeBatch {
 /// nor the filter in memory.
 pub struct BatchKey {
     filter: Weak<Filter>,
-    changes: SmallVec<[u64; 2]>,
+    changes: SmallVec<u64, 2>,
     token: Option<Token>,
 }
 

@@ -17,7 +17,7 @@ fn changes(bench: &Bench, from: u64) -> Option<Vec<String>> {
     let describe = |Event { key, version, kind }: Event| match kind {
         EventKind::Put { value, lives_ms } => {
             let value = String::from_utf8_lossy(value.bytes()).into_owned();
-            let lives = lives_ms.map(|lives| format!(" for {lives}")).unwrap_or_default();
+            let lives = lives_ms.map_or_default(|lives| format!(" for {lives}"));
             format!("{}={value}{lives} @{version}", key.as_str())
         }
         EventKind::PutLeased { .. } => unreachable!("these tests use no leases"),

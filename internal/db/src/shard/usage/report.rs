@@ -151,8 +151,7 @@ impl UsageReport {
             }
 
             let position = partial.binary_search_by(|it| by_prefix(it, &folder));
-            let known =
-                position.map(|at| std::mem::take(&mut partial[at].size)).unwrap_or_default();
+            let known = position.map_or_default(|at| std::mem::take(&mut partial[at].size));
             self.other = self.other.without(folder.size.without(known));
             self.folders.push(folder);
         }

@@ -76,14 +76,14 @@ impl Detacher {
 
 /// Returns the key of the row with the value of `key` that `revision` has replaced.
 pub(super) fn row_key(revision: Revision, key: &[u8]) -> RowKey {
-    let mut row = RowKey::from_slice(&DETACHED);
-    row.extend_from_slice(&revision.to_be_bytes());
+    let mut row = RowKey::from(&DETACHED);
+    row.extend(&revision.to_be_bytes());
 
     // A delete already writes its key three times, and the size of a batch is limited.
     if key.len() < HASH_BYTES {
-        row.extend_from_slice(key);
+        row.extend(key);
     } else {
-        row.extend_from_slice(&Sha256::digest(key));
+        row.extend(&Sha256::digest(key));
     }
     row
 }

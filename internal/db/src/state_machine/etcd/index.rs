@@ -26,7 +26,7 @@ const SKIPPED_MAX: usize = 32;
 pub(super) fn index_key(key: &[u8], revision: Revision) -> RowKey {
     let mut row = bound(key);
     row.push(0);
-    row.extend_from_slice(&(!revision).to_be_bytes());
+    row.extend(&(!revision).to_be_bytes());
     row
 }
 
@@ -88,7 +88,7 @@ impl<'a> IndexScan<'a> {
         keys: KeyRange<'_>,
         revision: Revision,
     ) -> Result<Self> {
-        let end = keys.end.map_or_else(|| RowKey::from_slice(&INDEX_END), bound);
+        let end = keys.end.map_or_else(|| RowKey::from(&INDEX_END), bound);
         let rows =
             engine.scan(KeyRange::new(&bound(keys.start), Some(&end)), Direction::Forward)?;
         Ok(Self { engine, rows, end, revision, shifted: Vec::new(), key: Vec::new(), rows_read: 0 })

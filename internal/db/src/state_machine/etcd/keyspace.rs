@@ -34,7 +34,7 @@ use crate::types::{Key, Value};
 pub(super) const ROW_COST_BYTES: usize = 64;
 
 /// The states that the commands of one entry have given a key, oldest first. `None` is a delete.
-type Writes = SmallVec<[(Revision, Option<Record>); 1]>;
+type Writes = SmallVec<(Revision, Option<Record>), 1>;
 
 /// The writes of a batch, which the engine does not have yet.
 #[derive(Default)]

@@ -235,8 +235,7 @@ impl CommandBatch<'_> {
             meta: RecordMeta::after_write(previous.as_ref().map(|it| it.meta), revision, lease),
         });
 
-        let header =
-            current.as_ref().map(|it| revised_header(&it.value, &it.meta)).unwrap_or_default();
+        let header = current.as_ref().map_or_default(|it| revised_header(&it.value, &it.meta));
         self.batch.put(&[&index_key(key.as_bytes(), revision)], &[&header], None);
         self.write_document(
             key.as_bytes(),

@@ -134,7 +134,7 @@ impl CommandBatch<'_> {
             self.replay_revision(revision, events)?;
         }
 
-        let key = RowKey::from_slice(&change_key(STAGED));
+        let key = RowKey::from(&change_key(STAGED));
         if self.has_changes() {
             self.put_row(key, self.active_bounds().encode().to_vec(), None);
         } else {
@@ -152,7 +152,7 @@ impl CommandBatch<'_> {
             return Ok(());
         };
 
-        self.delete_row(RowKey::from_slice(&change_key(STAGED)));
+        self.delete_row(RowKey::from(&change_key(STAGED)));
         self.head.history = Some(staged);
         self.head.last_version = Version(staged.revision());
         Ok(())
@@ -225,7 +225,7 @@ impl CommandBatch<'_> {
     }
 
     fn staged_bounds(&self) -> Result<Option<ChangeLogBounds>> {
-        let row = self.row(&RowKey::from_slice(&change_key(STAGED)))?;
+        let row = self.row(&RowKey::from(&change_key(STAGED)))?;
         row.map(|row| ChangeLogBounds::decode(&row).ok_or_else(malformed)).transpose()
     }
 

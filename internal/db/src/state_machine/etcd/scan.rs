@@ -244,7 +244,7 @@ impl<'a> KeyScan<'a> {
 
 fn documents<'a>(engine: &'a dyn Reader, keys: KeyRange<'_>) -> Result<Box<dyn Scan + 'a>> {
     let start = document_key(keys.start);
-    let end = keys.end.map_or_else(|| RowKey::from_slice(&DOCUMENTS_END), document_key);
+    let end = keys.end.map_or_else(|| RowKey::from(&DOCUMENTS_END), document_key);
     Ok(engine.scan(KeyRange::new(&start, Some(&end)), Direction::Forward)?)
 }
 

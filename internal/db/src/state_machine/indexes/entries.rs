@@ -50,7 +50,7 @@ impl DocumentEntries {
     /// Derives the entries of the document `key`. `json` is `None` for a raw value.
     pub(super) fn new(index: &ShardIndex, key: &[u8], json: Option<&[u8]>) -> Self {
         let fields = index.definition.stored_fields();
-        let parts: SmallVec<[_; INDEX_FIELDS_MAX]> = fields
+        let parts: SmallVec<_, INDEX_FIELDS_MAX> = fields
             .iter()
             .map(|field| (field, json.and_then(|json| select(json, field.pointer()))))
             .collect();
@@ -70,8 +70,7 @@ impl DocumentEntries {
 
         if let Some(&(field, array)) = parts.iter().find(|(field, _)| field.is_each()) {
             let sections: Vec<_> = std::iter::once(ordinary).chain(hashed).collect();
-            let terms =
-                array.map(|array| element_terms(key, field, array, &sections)).unwrap_or_default();
+            let terms = array.map_or_default(|array| element_terms(key, field, array, &sections));
             return Self {
                 container_bytes: container_bytes + terms.len(),
                 terms,
@@ -123,7 +122,7 @@ pub(super) fn has_elements(definition: &IndexDefinition) -> bool {
 
 /// Splits the value of a reverse row. A malformed rest counts as one term, so that a write replaces
 /// a faulty row instead of stopping the shard.
-pub(super) fn split_terms<'a>(index: &ShardIndex, mut terms: &'a [u8]) -> SmallVec<[&'a [u8]; 2]> {
+pub(super) fn split_terms<'a>(index: &ShardIndex, mut terms: &'a [u8]) -> SmallVec<&'a [u8], 2> {
     let mut split = SmallVec::new();
     while !terms.is_empty() {
         let keys = terms.strip_prefix(&[HASHED]).unwrap_or(terms);

@@ -145,7 +145,7 @@ impl CommandBatch<'_> {
     ) -> Result<usize> {
         let reverse_key = index.reverse_key(key);
         let (old, old_expiry) = self.reverse_row(index, &reverse_key)?.unwrap_or_default();
-        let new = content.map(|it| DocumentEntries::new(index, key, it.json)).unwrap_or_default();
+        let new = content.map_or_default(|it| DocumentEntries::new(index, key, it.json));
         let expires_at = content.and_then(|content| content.expires_at);
         let expires_at = expires_at.filter(|_| !injected_bugs::is(Bug::ImmortalIndexEntry));
 

@@ -225,7 +225,7 @@ impl ShardIndex {
     /// [`Self::hashed_prefix`].
     pub(crate) fn entry_prefix(&self, scope: &[u8]) -> RowKey {
         let mut row = row_prefix(ENTRY, self.id);
-        row.extend_from_slice(&scope[self.definition.prefix().len()..]);
+        row.extend(&scope[self.definition.prefix().len()..]);
         row
     }
 
@@ -233,14 +233,14 @@ impl ShardIndex {
         let scope = self.definition.scope(key).expect("the index covers the key");
 
         let mut row = self.entry_prefix(scope);
-        row.extend_from_slice(term);
-        row.extend_from_slice(&key[scope.len()..]);
+        row.extend(term);
+        row.extend(&key[scope.len()..]);
         row
     }
 
     pub(in crate::state_machine) fn reverse_key(&self, key: &[u8]) -> RowKey {
         let mut row = row_prefix(REVERSE, self.id);
-        row.extend_from_slice(&key[self.definition.prefix().len()..]);
+        row.extend(&key[self.definition.prefix().len()..]);
         row
     }
 }
@@ -253,8 +253,8 @@ pub(crate) fn split_sort_keys(bytes: &[u8], count: usize) -> Option<(&[u8], &[u8
 
 /// Returns the prefix of the entries or of the reverse rows of the index `id`.
 pub(super) fn row_prefix(kind: [u8; 2], id: u64) -> RowKey {
-    let mut row = RowKey::from_slice(&kind);
-    row.extend_from_slice(&id.to_be_bytes());
+    let mut row = RowKey::from(&kind);
+    row.extend(&id.to_be_bytes());
     row
 }
 

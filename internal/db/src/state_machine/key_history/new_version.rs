@@ -113,7 +113,7 @@ impl NewVersion {
         self,
         timeline: &mut Timeline,
         policy: &HistoryPolicy,
-    ) -> (VersionRow, SmallVec<[Version; DROPPED_MAX]>) {
+    ) -> (VersionRow, SmallVec<Version, DROPPED_MAX>) {
         let Self { version, operation, value, expires_at, lease, clock, attribution, time } = self;
         let attribution = match (attribution, time) {
             (attribution, Some(time)) => Attribution::dated(attribution.as_ref(), time),

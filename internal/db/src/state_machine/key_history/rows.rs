@@ -181,7 +181,7 @@ pub fn version_key(id: u64, key: &[u8], version: Version) -> RowKey {
 fn concat<const N: usize>(parts: [&[u8]; N]) -> RowKey {
     let mut row_key = RowKey::with_capacity(parts.iter().map(|part| part.len()).sum());
     for part in parts {
-        row_key.extend_from_slice(part);
+        row_key.extend(part);
     }
     row_key
 }

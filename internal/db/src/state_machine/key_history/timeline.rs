@@ -77,7 +77,7 @@ impl Timeline {
         &mut self,
         entry: TimelineEntry,
         policy: &HistoryPolicy,
-    ) -> SmallVec<[Version; DROPPED_MAX]> {
+    ) -> SmallVec<Version, DROPPED_MAX> {
         self.entries.push(entry);
         self.drop_oldest(self.excess(policy.versions).min(DROPPED_MAX)).collect()
     }

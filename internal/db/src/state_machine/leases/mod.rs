@@ -244,11 +244,11 @@ impl CommandBatch<'_> {
     }
 
     fn lease_count(&self) -> Result<u64> {
-        self.row(&RowKey::from_slice(&COUNT))?.map_or(Ok(0), |row| decode_count(&row))
+        self.row(&RowKey::from(&COUNT))?.map_or(Ok(0), |row| decode_count(&row))
     }
 
     fn set_lease_count(&mut self, count: u64) {
-        let key = RowKey::from_slice(&COUNT);
+        let key = RowKey::from(&COUNT);
         if count == 0 {
             self.delete_row(key);
         } else {

@@ -124,9 +124,9 @@ pub(super) fn timer_key(due: Timestamp, id: LeaseId) -> RowKey {
 }
 
 fn row_key(prefix: [u8; 2], number: u64, rest: &[u8]) -> RowKey {
-    let mut key = RowKey::from_slice(&prefix);
-    key.extend_from_slice(&number.to_be_bytes());
-    key.extend_from_slice(rest);
+    let mut key = RowKey::from(&prefix);
+    key.extend(&number.to_be_bytes());
+    key.extend(rest);
     key
 }
 

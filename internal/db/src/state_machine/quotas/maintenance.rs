@@ -36,7 +36,7 @@ impl CommandBatch<'_> {
     }
 
     fn set_quota_catalog(&mut self, catalog: &QuotaCatalog) {
-        let old = self.head.quotas.as_ref().map(|it| Arc::clone(&it.catalog)).unwrap_or_default();
+        let old = self.head.quotas.as_ref().map_or_default(|it| Arc::clone(&it.catalog));
         if catalog.generation < old.generation || *catalog == *old {
             return;
         }

@@ -180,7 +180,7 @@ impl CommandBatch<'_> {
             self.changed_tenant(&key[..usize::from(length)])?.usage.add(new.usage());
         }
 
-        if self.quota_work.ledger.insert(RowKey::from_slice(key), new).is_none() {
+        if self.quota_work.ledger.insert(RowKey::from(key), new).is_none() {
             self.charge_row(key);
         }
         self.check_memory()
@@ -216,7 +216,7 @@ impl CommandBatch<'_> {
     fn tenant(&mut self, prefix: &[u8]) -> Result<&mut PendingTenant> {
         if !self.quota_work.tenants.contains_key(prefix) {
             let tenant = self.stored_tenant(prefix)?;
-            self.quota_work.tenants.insert(RowKey::from_slice(prefix), tenant);
+            self.quota_work.tenants.insert(RowKey::from(prefix), tenant);
             self.charge_row(prefix);
         }
         Ok(self.quota_work.tenants.get_mut(prefix).expect("the tenant was read"))

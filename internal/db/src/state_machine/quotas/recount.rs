@@ -80,7 +80,7 @@ pub(crate) fn next_step(
 /// Returns the first range of rows to scan that ends after `start`.
 fn next_range(catalog: &QuotaCatalog, start: &[u8]) -> Option<(RowKey, Vec<u8>)> {
     let prefixes = catalog.quotas.iter().map(|quota| quota.scope.literal_prefix().as_bytes());
-    let tables = [RowKey::from_slice(&TIMELINE), RowKey::from_slice(&LEDGER)];
+    let tables = [RowKey::from(&TIMELINE), RowKey::from(&LEDGER)];
 
     let starts = prefixes.map(document_key).chain(tables);
     let ranges = starts.filter_map(|prefix| beyond_prefix(&prefix).map(|end| (prefix, end)));

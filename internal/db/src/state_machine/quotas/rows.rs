@@ -67,7 +67,7 @@ pub(super) struct LedgerRow {
     pub(super) index_bytes: u64,
     pub(super) history_bytes: u64,
     /// The prefix length of each tenant whose counter includes this row, in ascending order.
-    pub(super) tenants: SmallVec<[u16; TENANTS_PER_KEY_MAX]>,
+    pub(super) tenants: SmallVec<u16, TENANTS_PER_KEY_MAX>,
 }
 
 impl ShardQuotas {
@@ -231,7 +231,7 @@ pub fn read_tenants(
 }
 
 pub(super) fn row_key(kind: [u8; 2], name: &[u8]) -> RowKey {
-    let mut key = RowKey::from_elem(0, kind.len() + name.len());
+    let mut key: RowKey = smallvec::from_elem(0, kind.len() + name.len());
     key[..kind.len()].copy_from_slice(&kind);
     key[kind.len()..].copy_from_slice(name);
     key

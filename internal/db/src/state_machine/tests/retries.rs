@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use kvstore_json::Patch;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::cluster::{KeyGroups, key_hash, slice_of};

@@ -52,7 +52,7 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String
     let damaged = || "has a certificate that cannot be read".to_owned();
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| damaged())?;
     let names = parsed.subject_alternative_name().map_err(|_| damaged())?;
-    let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+    let names = names.map_or_default(|names| names.value.general_names.as_slice());
     let validity = parsed.validity();
     let time = |seconds: i64| {
         Timestamp::from_millis(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000))

@@ -109,7 +109,7 @@ impl Reporter {
 
     fn scan(&self, progress: &Progress) {
         let data = Inventory::scan(&RealFileSystem, &self.data_paths);
-        let copies = self.backup_directory.as_deref().map(scan_copies).unwrap_or_default();
+        let copies = self.backup_directory.as_deref().map_or_default(scan_copies);
         self.publish(progress, &data, &copies);
     }
 
@@ -132,7 +132,7 @@ impl Reporter {
         let describe = |key: &Option<KeyId>| {
             let mut usage = KeyUsage::default();
             usage.id = key.map_or(PLAINTEXT.to_owned(), |id| id.to_string());
-            usage.file = files.get(key).map(ToString::to_string).unwrap_or_default();
+            usage.file = files.get(key).map_or_default(ToString::to_string);
             usage.active = *key == active;
             usage.data_bytes = data.get(key).copied().unwrap_or(0);
             usage.copy_bytes = copies.get(key).copied().unwrap_or(0);

@@ -7,7 +7,7 @@
 //! that erase or create a replica based on a stale state, and `false_hints.rs` covers early elections.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::injected_bugs::{self, Bug};
 use crate::sim::run::{Plan, run};

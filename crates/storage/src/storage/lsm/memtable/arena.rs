@@ -91,7 +91,7 @@ impl Arena {
         let end = |next| first_fit(next, words as u64) + words as u64;
         // The thread that advances `next` owns the memory between the old and the new value.
         let (Ok(next) | Err(next)) =
-            self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(end(next)));
+            self.next.try_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(end(next)));
         let start = first_fit(next, words as u64);
         let number = u32::try_from(start).ok().and_then(ArenaOffset::new);
         let place = number.expect("a memtable is sealed far below 32 GiB");

@@ -328,8 +328,8 @@ impl List {
         let slots = writer.take_slots(self, entries);
         let height = writer.random_height();
         let leaf = Leaf::new(&self.arena, fence, slots, height);
-        for level in 0..height {
-            let before = self.link(writer.splice[level], level);
+        for (level, predecessor) in writer.splice[..height].iter_mut().enumerate() {
+            let before = self.link(*predecessor, level);
             let link = self.link(Some(leaf), level);
             link.next.store(before.next.load(Memory::Relaxed), Memory::Relaxed);
             link.head.store(before.head.load(Memory::Relaxed), Memory::Relaxed);
@@ -340,7 +340,7 @@ impl List {
             // pointer stored above, or a newer pointer.
             before.head.store(fence.head, Memory::Release);
             if follow {
-                writer.splice[level] = Some(leaf);
+                *predecessor = Some(leaf);
             }
         }
         slots

@@ -26,7 +26,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::{LsmEnvironment, LsmOptions};
 use crate::storage::testing::{Row, put, rows};

@@ -47,7 +47,7 @@ impl RestoreSource {
             newest_backup(target, &listings, cluster.unwrap_or_default())?
         else {
             reject_unreadable(listings.iter())?;
-            let of_cluster = cluster.map(|id| format!(" of cluster {id:?}")).unwrap_or_default();
+            let of_cluster = cluster.map_or_default(|id| format!(" of cluster {id:?}"));
             return Err(Error::Failed(format!(
                 "FAILED_PRECONDITION: {} has no backups{of_cluster}",
                 target.show("")

@@ -141,7 +141,7 @@ impl Coordinator<'_> {
         let found = resumption::find_copy(node, plan, &survey);
 
         let CopyCounts { copied_keys, total_keys, copied_bytes } =
-            found.as_ref().map(|(_, counts)| *counts).unwrap_or_default();
+            found.as_ref().map_or_default(|(_, counts)| *counts);
         self.history.copied_keys = copied_keys;
         self.history.total_keys = total_keys;
         self.history.copied_bytes = copied_bytes;

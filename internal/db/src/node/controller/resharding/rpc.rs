@@ -37,8 +37,7 @@ async fn handle(node: &Node, request: Request) -> Response {
                 process: jobs.process().to_owned(),
                 led: survey::led_sources(node, first, is_linearizable).await,
                 targets_elapsed_ms: targets_of
-                    .map(|attempt| survey::led_target_clocks(node, attempt))
-                    .unwrap_or_default(),
+                    .map_or_default(|attempt| survey::led_target_clocks(node, attempt)),
             },
             Request::Targets { attempt, catch_up } => {
                 Response::Targets(survey::local_targets(node, attempt, catch_up).await)

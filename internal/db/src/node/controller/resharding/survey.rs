@@ -103,7 +103,7 @@ impl Survey {
     ) -> BTreeMap<NodeName, Assignment> {
         let error_ms = millis(self.spread) + 1;
         let bounds = |it: u64| [it.saturating_sub(error_ms), it.saturating_add(error_ms)];
-        let elapsed_ms = self.elapsed_ms().map(bounds).unwrap_or_default();
+        let elapsed_ms = self.elapsed_ms().map_or_default(bounds);
 
         let mut assignments = BTreeMap::new();
         for (position, (leader, process, report)) in &self.sources {
@@ -178,7 +178,7 @@ pub(super) fn healthy_members(node: &Node) -> Vec<NodeName> {
 }
 
 fn members(node: &Node) -> Vec<NodeName> {
-    node.meta().state().map(|state| state.members.keys().cloned().collect()).unwrap_or_default()
+    node.meta().state().map_or_default(|state| state.members.keys().cloned().collect())
 }
 
 /// Handles [`Request::Sources`].
@@ -260,6 +260,6 @@ pub(super) async fn is_caught_up(node: &Node, replica: &Replica) -> bool {
 
 /// Returns this node's replicas of `groups`, with their positions.
 pub(super) fn local_replicas(node: &Node, groups: Option<ShardGroups>) -> Vec<(u32, Arc<Replica>)> {
-    let routes = groups.map(|groups| node.routes_of(groups)).unwrap_or_default();
+    let routes = groups.map_or_default(|groups| node.routes_of(groups));
     (0..).zip(routes).filter_map(|(position, it)| Some((position, it.local_replica()?))).collect()
 }

@@ -2,7 +2,7 @@
 //! they are durable in the log.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::command::{CopiedRow, Split};

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::determinism::{apply_now, for_seeds};

@@ -8,7 +8,7 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::super::types::{LeaderId, NodeName, Payload};
 use super::*;

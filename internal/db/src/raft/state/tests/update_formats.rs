@@ -17,7 +17,7 @@ fn check(shard: &Shard, txn: Txn, encoded: &[u8], outcome: &[u8], row: &[u8]) {
     actual.put(&mut bytes);
     assert_eq!(bytes, outcome, "{actual:?}");
     let stored = shard.state.with_engine(|engine| engine.get(b"\x01k")).expect("reads");
-    assert_eq!(stored.map(|stored| stored.value).unwrap_or_default(), row);
+    assert_eq!(stored.map_or_default(|stored| stored.value), row);
 }
 
 #[track_caller]

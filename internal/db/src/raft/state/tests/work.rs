@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 
 use kvstore_json::Patch;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::long_entries::{self, LimitedReader};
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};

@@ -27,7 +27,7 @@ pub(super) struct Chunk {
 /// The events of complete revisions that match one watch, in order.
 pub struct EventBatch {
     chunk: Arc<Chunk>,
-    events: SmallVec<[EventIndex; 2]>,
+    events: SmallVec<EventIndex, 2>,
     /// Copies of all `events` with their detached values, if those were loaded.
     pub(super) loaded: Vec<EtcdEvent>,
 }
@@ -78,7 +78,7 @@ impl Chunk {
         let first = usize::try_from(start - self.from).ok()?;
         let key = |index: &EventIndex| &self.event(*index).key;
 
-        let mut events = SmallVec::<[EventIndex; 2]>::new();
+        let mut events = SmallVec::<EventIndex, 2>::new();
         if let Some(by_key) = &self.by_key {
             for range in filter.ranges() {
                 let rest = &by_key[by_key.partition_point(|it| key(it).as_bytes() < range.start)..];

@@ -1,7 +1,7 @@
 //! Generates the rows that a shard receives in a split, a resharding or a migration.
 
 use bytes::Bytes;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
 use super::Generator;
@@ -41,7 +41,7 @@ impl Generator {
         let outcome = Outcome::put_many(2);
         let batch = RecordedOutcome { outcome, fingerprint: None, key_hash: None };
         let copies = router.route_request(&batch.encode().expect("recorded")).expect("valid");
-        for id in (0..50).choose_multiple(&mut self.random, 10) {
+        for id in (0..50).sample(&mut self.random, 10) {
             let lives_ms = self.random.random_range(0..20_000);
             rows.extend(request_rows::restored(
                 &format!("{id}"),

@@ -10,7 +10,7 @@ mod kinds;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 pub(super) use self::kinds::{COMMAND_KINDS, CommandKind};
@@ -448,11 +448,7 @@ impl Generator {
     /// Returns a non-empty list of distinct keys. `most` is the maximum length of the list.
     fn keys(&mut self, most: usize) -> Vec<Key> {
         let count = self.random.random_range(1..=most.min(self.workload.keys));
-        (0..self.workload.keys)
-            .choose_multiple(&mut self.random, count)
-            .into_iter()
-            .map(key)
-            .collect()
+        (0..self.workload.keys).sample(&mut self.random, count).into_iter().map(key).collect()
     }
 
     fn value(&mut self) -> Value {
