@@ -18,7 +18,7 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
@@ -44,7 +44,7 @@ jobs:
           - scripts/soak archive
     # scripts/install needs Debian, and the tests mount file systems and start containers.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -52,26 +52,12 @@ jobs:
           # The upgrade and compatibility checks build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-go@v5
-        with:
-          go-version: "1.26"
-          cache-dependency-path: clients/go/go.sum
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - uses: ./.github/actions/toolchains
       - uses: actions/cache@v4
         with:
           path: |
             ~/.cache/kvstore-ci
             ~/.cache/kvstore-tools
           key: ${{ matrix.command }}-${{ hashFiles('Cargo.lock', 'scripts/install') }}
-      - name: Prepare the container
-        run: |
-          apt-get update -qq
-          apt-get install -y -qq python3-pip python3-venv
-          rustup component add clippy rustfmt
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
       - run: ${{ matrix.command }}

@@ -18,16 +18,13 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Prepare the container
-        run: |
-          apt-get update -qq
-          apt-get install -y -qq python3-pip python3-venv jq
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/toolchains
+      - run: apt-get update -qq && apt-get install -y -qq jq
       - run: scripts/release
       - run: scripts/debian
       - name: Follow the tutorial with the archive's binary
@@ -66,19 +63,12 @@ jobs:
   clients:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - name: Prepare the container
-        run: |
-          apt-get update -qq
-          apt-get install -y -qq python3-pip default-jdk-headless maven
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/toolchains
       - run: scripts/client-packages packages
       - uses: actions/upload-artifact@v4
         with:
