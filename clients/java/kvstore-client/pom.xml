@@ -16,11 +16,11 @@
 
   <properties>
     <grpc.version>1.85.1</grpc.version>
-    <jackson.version>2.21.9</jackson.version>
-    <junit.version>5.14.5</junit.version>
+    <jackson.version>2.23.0</jackson.version>
+    <junit.version>6.1.3</junit.version>
     <!-- Generated code needs a runtime at least as new as protoc. Code from 3.25 also runs on 4.x,
-         so an application's BOM may choose either. -->
-    <protoc.version>3.25.8</protoc.version>
+         so an application's BOM may choose either. gRPC itself depends on 3.25. -->
+    <protoc.version>3.25.9</protoc.version>
   </properties>
 
   <dependencies>
@@ -57,7 +57,7 @@
     <dependency>
       <groupId>tools.jackson.core</groupId>
       <artifactId>jackson-databind</artifactId>
-      <version>3.1.8</version>
+      <version>3.3.0</version>
       <optional>true</optional>
     </dependency>
     <!-- Only @KvTest needs JUnit. Applications do not inherit optional dependencies. -->
@@ -86,9 +86,9 @@
       <plugin>
         <groupId>io.github.ascopes</groupId>
         <artifactId>protobuf-maven-plugin</artifactId>
-        <version>3.10.3</version>
+        <version>5.1.12</version>
         <configuration>
-          <protocVersion>${protoc.version}</protocVersion>
+          <protoc>${protoc.version}</protoc>
           <sourceDirectories>
             <sourceDirectory>${project.basedir}/../../../proto</sourceDirectory>
           </sourceDirectories>
@@ -96,13 +96,13 @@
             <include>kvstore/v1/kv.proto</include>
           </includes>
           <embedSourcesInClassOutputs>false</embedSourcesInClassOutputs>
-          <binaryMavenPlugins>
-            <binaryMavenPlugin>
+          <plugins>
+            <plugin kind="binary-maven">
               <groupId>io.grpc</groupId>
               <artifactId>protoc-gen-grpc-java</artifactId>
               <version>${grpc.version}</version>
-            </binaryMavenPlugin>
-          </binaryMavenPlugins>
+            </plugin>
+          </plugins>
         </configuration>
         <executions>
           <execution>

@@ -17,7 +17,6 @@
   <properties>
     <!-- The oldest supported generation. An application's own Spring Boot version overrides it. -->
     <spring-boot.version>3.5.16</spring-boot.version>
-    <argLine/>
   </properties>
 
   <dependencyManagement>
@@ -63,6 +62,7 @@
       <version>4.2.0</version>
       <optional>true</optional>
     </dependency>
+    <!-- Later releases need a newer jackson-annotations than Spring Boot 3.5 manages. -->
     <dependency>
       <groupId>tools.jackson.core</groupId>
       <artifactId>jackson-databind</artifactId>
@@ -160,8 +160,6 @@
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
         <configuration>
-          <!-- With fewer processors, CompletableFuture does not use the common pool. -->
-          <argLine>${argLine} -XX:ActiveProcessorCount=4</argLine>
           <!-- The tests run on Spring Boot 3. examples/spring-boot/check covers Spring Boot 4. -->
           <classpathDependencyExcludes>org.springframework.boot:spring-boot-health</classpathDependencyExcludes>
         </configuration>

@@ -84,7 +84,7 @@ public final class Scenario {
     var options = WatchOption.builder().isPrefix(true).withPrevKV(true).withRevision(start).build();
     var listener = Watch.listener(response -> events.addAll(response.getEvents()));
 
-    try (var watcher = client.getWatchClient().watch(bytes("config/"), options, listener)) {
+    try (var _ = client.getWatchClient().watch(bytes("config/"), options, listener)) {
       expect("PUT  -> red", describe(events.poll(TIMEOUT_SECONDS, SECONDS)));
       await(kv.put(key, bytes("blue")));
       await(kv.delete(key));
@@ -103,7 +103,7 @@ public final class Scenario {
     // jetcd renews after a third of the TTL, so five renewals outlast the TTL.
     var renewals = new CountDownLatch(5);
     var observer = Observers.<LeaseKeepAliveResponse>observer(response -> renewals.countDown());
-    try (var keepAlive = leases.keepAlive(id, observer)) {
+    try (var _ = leases.keepAlive(id, observer)) {
       expect(true, renewals.await(TIMEOUT_SECONDS, SECONDS));
       var details = await(leases.timeToLive(id, LeaseOption.builder().withAttachedKeys().build()));
       expect(List.of(key), details.getKeys());

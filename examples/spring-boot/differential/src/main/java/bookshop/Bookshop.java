@@ -24,17 +24,15 @@ import org.springframework.session.security.SpringSessionBackedSessionRegistry;
 class Bookshop {
   @Bean
   SecurityFilterChain security(HttpSecurity http, SessionRegistry registry) throws Exception {
-    return http.authorizeHttpRequests(
-            requests ->
-                requests.requestMatchers("/account/**").authenticated().anyRequest().permitAll())
+    return http.authorizeHttpRequests(requests ->
+            requests.requestMatchers("/account/**").authenticated().anyRequest().permitAll())
         .formLogin(Customizer.withDefaults())
-        .sessionManagement(
-            sessions ->
-                sessions
-                    .maximumSessions(2)
-                    .maxSessionsPreventsLogin(true)
-                    .expiredUrl("/expired")
-                    .sessionRegistry(registry))
+        .sessionManagement(sessions ->
+            sessions
+                .maximumSessions(2)
+                .maxSessionsPreventsLogin(true)
+                .expiredUrl("/expired")
+                .sessionRegistry(registry))
         .build();
   }
 

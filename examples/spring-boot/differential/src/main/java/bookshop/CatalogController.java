@@ -48,15 +48,14 @@ class CatalogController {
 
   @PostMapping("/book")
   void rename(@RequestParam long id, @RequestParam String title, @RequestParam boolean commit) {
-    transactions.executeWithoutResult(
-        transaction -> {
-          catalog.rename(id, title);
-          // After an immediate eviction, this would cache the uncommitted title.
-          catalog.row(id);
-          if (!commit) {
-            transaction.setRollbackOnly();
-          }
-        });
+    transactions.executeWithoutResult(transaction -> {
+      catalog.rename(id, title);
+      // After an immediate eviction, this would cache the uncommitted title.
+      catalog.row(id);
+      if (!commit) {
+        transaction.setRollbackOnly();
+      }
+    });
   }
 
   @GetMapping("/books")

@@ -9,6 +9,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Semaphore;
 import org.springframework.boot.builder.SpringApplicationBuilder;
@@ -36,8 +37,8 @@ public final class Differential {
 
   public static void main(String[] args) throws Exception {
     Assert.state(
-        ForkJoinPool.getCommonPoolParallelism() > 1,
-        "CompletableFuture does not use the common pool; pass -XX:ActiveProcessorCount=4");
+        new CompletableFuture<>().defaultExecutor().equals(ForkJoinPool.commonPool()),
+        "CompletableFuture does not use the common pool");
     Thread.currentThread().setContextClassLoader(LOADER);
     List<String> expected = run("reference", args);
 

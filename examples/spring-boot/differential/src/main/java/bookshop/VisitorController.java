@@ -67,9 +67,8 @@ class VisitorController {
       return List.of();
     }
     return errors.getFieldErrors().stream()
-        .map(
-            error ->
-                error.getCode() + " " + error.getRejectedValue() + ": " + error.getDefaultMessage())
+        .map(error ->
+            error.getCode() + " " + error.getRejectedValue() + ": " + error.getDefaultMessage())
         .sorted()
         .toList();
   }

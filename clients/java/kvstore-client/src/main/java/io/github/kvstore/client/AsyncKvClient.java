@@ -89,17 +89,16 @@ public final class AsyncKvClient extends AsyncKvCommands {
       BinaryOperator<T> merge,
       CompletableFuture<T> result) {
     this.<PartialResult<T>>submit(() -> pageAt.apply(token))
-        .whenComplete(
-            (page, error) -> {
-              if (error != null) {
-                result.completeExceptionally(error);
-              } else if (page.nextPageToken().isEmpty()) {
-                result.complete(merge.apply(total, page.value()));
-              } else if (!result.isDone()) {
-                reduceFrom(
-                    pageAt, page.nextPageToken(), merge.apply(total, page.value()), merge, result);
-              }
-            });
+        .whenComplete((page, error) -> {
+          if (error != null) {
+            result.completeExceptionally(error);
+          } else if (page.nextPageToken().isEmpty()) {
+            result.complete(merge.apply(total, page.value()));
+          } else if (!result.isDone()) {
+            reduceFrom(
+                pageAt, page.nextPageToken(), merge.apply(total, page.value()), merge, result);
+          }
+        });
   }
 
   /** Reads the first page of {@link KvClient#query}. */

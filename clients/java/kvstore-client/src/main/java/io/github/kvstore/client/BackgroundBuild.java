@@ -90,16 +90,15 @@ final class BackgroundBuild<T> {
     CompletableFuture<T> created = client.submit(create);
     result.whenComplete((build, error) -> created.cancel(false));
 
-    created.whenComplete(
-        (build, error) -> {
-          if (error != null) {
-            result.completeExceptionally(error);
-          } else if (!waits || kind.isReady().test(build)) {
-            result.complete(build);
-          } else {
-            schedulePoll();
-          }
-        });
+    created.whenComplete((build, error) -> {
+      if (error != null) {
+        result.completeExceptionally(error);
+      } else if (!waits || kind.isReady().test(build)) {
+        result.complete(build);
+      } else {
+        schedulePoll();
+      }
+    });
     return result;
   }
 

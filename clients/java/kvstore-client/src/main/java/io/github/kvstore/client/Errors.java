@@ -75,7 +75,7 @@ final class Errors {
               TimeUnit.SECONDS.toNanos(Math.min(delay.getSeconds(), MAX_RETRY_DELAY_SECONDS))
                   + delay.getNanos();
         }
-      } catch (InvalidProtocolBufferException ignored) {
+      } catch (InvalidProtocolBufferException _) {
         // A malformed detail counts as missing, which leaves a write's outcome unknown.
       }
     }

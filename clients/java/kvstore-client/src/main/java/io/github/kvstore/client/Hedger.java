@@ -76,12 +76,11 @@ final class Hedger {
   private void sweep() {
     long now = System.nanoTime();
     waits.keySet().removeIf(Wait::isOver);
-    waits.forEach(
-        (wait, due) -> {
-          if (now - due >= 0 && now - pausedUntil >= 0 && waits.remove(wait, due)) {
-            substituteFor(wait.node()).thenAccept(node -> hedgeOrWatch(wait, node));
-          }
-        });
+    waits.forEach((wait, due) -> {
+      if (now - due >= 0 && now - pausedUntil >= 0 && waits.remove(wait, due)) {
+        substituteFor(wait.node()).thenAccept(node -> hedgeOrWatch(wait, node));
+      }
+    });
 
     sweeping.set(false);
     if (!waits.isEmpty() && !transport.isClosed()) {
@@ -107,14 +106,13 @@ final class Hedger {
 
     // A worker runs the probe, because opening a connection may build a TLS context.
     CompletableFuture.supplyAsync(() -> raceHealthChecks(node), Threads.POOL)
-        .whenComplete(
-            (substitute, error) -> {
-              if (substitute != null) {
-                transport.avoid(node, substitute);
-              }
-              probes.remove(node);
-              probe.complete(substitute);
-            });
+        .whenComplete((substitute, error) -> {
+          if (substitute != null) {
+            transport.avoid(node, substitute);
+          }
+          probes.remove(node);
+          probe.complete(substitute);
+        });
     return probe;
   }
 

@@ -77,9 +77,8 @@ final class Jackson2LossCheck extends JsonGeneratorDelegate {
     return bean.findAnyGetter() != null
         || bean.findProperties().stream().anyMatch(BeanPropertyDefinition::couldSerialize)
         || members.stream()
-            .anyMatch(
-                member ->
-                    annotations.hasIgnoreMarker(member)
-                        || annotations.findPropertyAccess(member) == Access.WRITE_ONLY);
+            .anyMatch(member ->
+                annotations.hasIgnoreMarker(member)
+                    || annotations.findPropertyAccess(member) == Access.WRITE_ONLY);
   }
 }

@@ -75,9 +75,8 @@ final class Jackson3LossCheck extends JsonGeneratorDelegate {
     return bean.findAnyGetter() != null
         || bean.findProperties().stream().anyMatch(BeanPropertyDefinition::couldSerialize)
         || members.stream()
-            .anyMatch(
-                member ->
-                    annotations.hasIgnoreMarker(config, member)
-                        || annotations.findPropertyAccess(config, member) == Access.WRITE_ONLY);
+            .anyMatch(member ->
+                annotations.hasIgnoreMarker(config, member)
+                    || annotations.findPropertyAccess(config, member) == Access.WRITE_ONLY);
   }
 }

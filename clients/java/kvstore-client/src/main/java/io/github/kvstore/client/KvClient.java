@@ -544,11 +544,10 @@ public final class KvClient implements AutoCloseable {
 
   /** Like {@link #transact}, for a function without a result. */
   public void transactWithoutResult(Consumer<Transaction> function) {
-    transact(
-        transaction -> {
-          function.accept(transaction);
-          return null;
-        });
+    transact(transaction -> {
+      function.accept(transaction);
+      return null;
+    });
   }
 
   /**

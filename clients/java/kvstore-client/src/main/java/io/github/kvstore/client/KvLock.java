@@ -69,10 +69,9 @@ public class KvLock implements AutoCloseable {
     return transport
         .invoke(transport.calls().delete(name, WriteOptions.ifVersion(token)), lease.timeout)
         .handle((response, error) -> error == null || error instanceof VersionMismatchException)
-        .thenCompose(
-            freed -> {
-              CompletableFuture<Void> revoked = lease.revoke(lease.timeout);
-              return freed ? revoked.exceptionally(error -> null) : revoked;
-            });
+        .thenCompose(freed -> {
+          CompletableFuture<Void> revoked = lease.revoke(lease.timeout);
+          return freed ? revoked.exceptionally(error -> null) : revoked;
+        });
   }
 }

@@ -83,11 +83,10 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
         transport.schedule(
             () -> limited.completeExceptionally(stream.operationTimedOut(call.isWrite())),
             deadline - System.nanoTime());
-    response.whenComplete(
-        (message, error) -> {
-          timer.cancel(false);
-          window.release();
-        });
+    response.whenComplete((message, error) -> {
+      timer.cancel(false);
+      window.release();
+    });
     return limited.handleAsync(
         (message, error) -> call.result(message, (KvException) Futures.unwrap(error)),
         transport.executor());

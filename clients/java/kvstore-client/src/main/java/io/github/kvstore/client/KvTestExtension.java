@@ -47,6 +47,7 @@ final class KvTestExtension implements ParameterResolver {
   }
 
   /** A store also searches its ancestors, so a test finds a node that its class has started. */
+  @SuppressWarnings("deprecation") // Spring Boot 3.5 uses JUnit 5, which lacks computeIfAbsent.
   private static KvTestServer serverFor(ExtensionContext context) {
     String[] settings =
         testClasses(context)
@@ -58,7 +59,7 @@ final class KvTestExtension implements ParameterResolver {
     return context
         .getStore(NAMESPACE)
         .getOrComputeIfAbsent(
-            List.of(settings), unused -> new Resource(KvTestServer.start(settings)), Resource.class)
+            List.of(settings), _ -> new Resource(KvTestServer.start(settings)), Resource.class)
         .server();
   }
 
@@ -66,9 +67,8 @@ final class KvTestExtension implements ParameterResolver {
   private static boolean isManagedBySpring(ExtensionContext context) {
     return KvTestExtension.class.getResource(STARTER_CLASS) != null
         && testClasses(context)
-            .flatMap(
-                type ->
-                    AnnotationSupport.findRepeatableAnnotations(type, ExtendWith.class).stream())
+            .flatMap(type ->
+                AnnotationSupport.findRepeatableAnnotations(type, ExtendWith.class).stream())
             .flatMap(annotation -> Stream.of(annotation.value()))
             .anyMatch(extension -> extension.getName().equals(SPRING_EXTENSION));
   }

@@ -164,7 +164,7 @@ public final class KvTestServer implements AutoCloseable {
   private void stop() {
     try (OutputStream stdin = process.getOutputStream()) {
       stdin.write('\n');
-    } catch (IOException ignored) {
+    } catch (IOException _) {
       // The process has already exited, and the caller reports its status.
     }
 

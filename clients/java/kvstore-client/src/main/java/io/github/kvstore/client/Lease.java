@@ -61,18 +61,16 @@ public final class Lease implements AutoCloseable {
     CompletableFuture<Lease> granted =
         transport
             .checkVersion(GrantLeaseRequest.getDefaultInstance(), timeout)
-            .thenCompose(
-                unused -> {
-                  Duration ttl = ttlSource.get();
-                  var grant = LeaseCalls.grant(ttl, null);
-                  long sent = System.nanoTime();
-                  return transport
-                      .invoke(grant, Duration.ofNanos(Math.max(1, until - sent)))
-                      .thenApply(
-                          response ->
-                              new Lease(transport, timeout, response.getId(), ttl.toNanos(), sent)
-                                  .start(sent));
-                });
+            .thenCompose(_ -> {
+              Duration ttl = ttlSource.get();
+              var grant = LeaseCalls.grant(ttl, null);
+              long sent = System.nanoTime();
+              return transport
+                  .invoke(grant, Duration.ofNanos(Math.max(1, until - sent)))
+                  .thenApply(response ->
+                      new Lease(transport, timeout, response.getId(), ttl.toNanos(), sent)
+                          .start(sent));
+            });
     CompletableFuture<Lease> result = granted.copy();
     return new PendingResource<>(
         result,
@@ -198,22 +196,21 @@ public final class Lease implements AutoCloseable {
     }
     transport
         .invoke(LeaseCalls.renew(id), Duration.ofNanos(nanos))
-        .whenComplete(
-            (response, error) -> {
-              renewalError = error;
-              if (error != null) {
-                renewAt(System.nanoTime() + RETRY_NANOS);
-                if (error instanceof DeadlineExceededException) {
-                  // Otherwise, each retry could time out in the next endpoint's handshake.
-                  transport.connectToEndpoints();
-                }
-              } else if (response.getEndedCount() > 0) {
-                loss.complete(ended("has expired or was revoked"));
-              } else if (!isLost()) {
-                extend(sent);
-                renewAt(sent + ttlNanos / 3);
-              }
-            });
+        .whenComplete((response, error) -> {
+          renewalError = error;
+          if (error != null) {
+            renewAt(System.nanoTime() + RETRY_NANOS);
+            if (error instanceof DeadlineExceededException) {
+              // Otherwise, each retry could time out in the next endpoint's handshake.
+              transport.connectToEndpoints();
+            }
+          } else if (response.getEndedCount() > 0) {
+            loss.complete(ended("has expired or was revoked"));
+          } else if (!isLost()) {
+            extend(sent);
+            renewAt(sent + ttlNanos / 3);
+          }
+        });
   }
 
   private synchronized long nanosLeft() {

@@ -90,15 +90,14 @@ final class LeaseCalls {
                 .spliterator();
     return StreamSupport.stream(pages, Spliterator.ORDERED | Spliterator.IMMUTABLE, false)
         .flatMap(page -> page.getLeasesList().stream())
-        .map(
-            lease ->
-                new LeaseInfo(
-                    lease.getId(),
-                    seconds(lease.getGrantedTtl()),
-                    seconds(lease.getTtl()),
-                    lease.getOwner(),
-                    List.of(),
-                    false));
+        .map(lease ->
+            new LeaseInfo(
+                lease.getId(),
+                seconds(lease.getGrantedTtl()),
+                seconds(lease.getTtl()),
+                lease.getOwner(),
+                List.of(),
+                false));
   }
 
   /** Passes all leases to an action on the client's executor. */

@@ -82,34 +82,31 @@ final class LockAcquisition {
         result,
         () -> {
           abort(Errors.cancelled("the acquisition was cancelled"));
-          result.thenAccept(
-              lock -> {
-                if (lock != null) {
-                  lock.lease().abandon();
-                }
-              });
+          result.thenAccept(lock -> {
+            if (lock != null) {
+              lock.lease().abandon();
+            }
+          });
         });
   }
 
   private void startAttempt() {
-    serial.execute(
-        () -> {
-          if (!aborted) {
-            attempt = new Attempt();
-            attempt.after(attempt.grant.future(), attempt::granted);
-          }
-        });
+    serial.execute(() -> {
+      if (!aborted) {
+        attempt = new Attempt();
+        attempt.after(attempt.grant.future(), attempt::granted);
+      }
+    });
   }
 
   /** Fails the acquisition after the cleanup. Has no effect once the lock is held. */
   private void abort(Throwable error) {
-    serial.execute(
-        () -> {
-          if (!aborted) {
-            aborted = true;
-            abandonAttempt().thenRun(() -> result.completeExceptionally(error));
-          }
-        });
+    serial.execute(() -> {
+      if (!aborted) {
+        aborted = true;
+        abandonAttempt().thenRun(() -> result.completeExceptionally(error));
+      }
+    });
   }
 
   private void attemptFailed(Throwable error) {
@@ -234,7 +231,7 @@ final class LockAcquisition {
         occupied();
         return;
       }
-      Optional<Entry> holder = states.get(states.size() - 1);
+      Optional<Entry> holder = states.getLast();
       if (holder.isEmpty()) {
         put();
       } else if (holder.get().lease().equals(OptionalLong.of(lease.id()))) {
@@ -270,21 +267,19 @@ final class LockAcquisition {
 
     /** Continues with the result of a step, unless this attempt has ended by then. */
     <T> void after(CompletableFuture<T> step, Consumer<T> next) {
-      step.whenComplete(
-          (response, error) ->
-              serial.execute(
-                  () -> {
-                    if (attempt != this) {
-                      return;
-                    }
-                    if (error == null) {
-                      next.accept(response);
-                    } else if (error instanceof VersionMismatchException) {
-                      occupied();
-                    } else {
-                      attemptFailed(Futures.unwrap(error));
-                    }
-                  }));
+      step.whenComplete((response, error) ->
+          serial.execute(() -> {
+            if (attempt != this) {
+              return;
+            }
+            if (error == null) {
+              next.accept(response);
+            } else if (error instanceof VersionMismatchException) {
+              occupied();
+            } else {
+              attemptFailed(Futures.unwrap(error));
+            }
+          }));
     }
   }
 }

@@ -30,6 +30,7 @@ final class ObjectDifference {
     return new ObjectDifference().compare(a, b);
   }
 
+  @SuppressWarnings("ReferenceEquality") // A cycle returns to the same instance.
   private String compare(Object a, Object b) {
     if (a == null || b == null || a == b) {
       return a == b ? null : "";
@@ -43,7 +44,7 @@ final class ObjectDifference {
 
     ancestors.add(a);
     String path = compareContents(a, b);
-    ancestors.remove(ancestors.size() - 1);
+    ancestors.removeLast();
     return path;
   }
 

@@ -39,12 +39,11 @@ record PendingResource<T>(CompletableFuture<T> future, Runnable abandon) {
       return CompletableFuture.failedFuture(e);
     }
     var result = new CompletableFuture<T>();
-    result.whenComplete(
-        (resource, error) -> {
-          if (error != null || !pending.future.isDone()) {
-            pending.abandon.run();
-          }
-        });
+    result.whenComplete((resource, error) -> {
+      if (error != null || !pending.future.isDone()) {
+        pending.abandon.run();
+      }
+    });
     pending.future.whenCompleteAsync(
         (resource, error) -> {
           if (error != null) {

@@ -52,12 +52,11 @@ final class PooledStream<Q, R> extends ClientCall<Q, R> {
 
   @Override
   public void start(Listener<R> listener, Metadata headers) {
-    serial.execute(
-        () -> {
-          this.listener = listener;
-          this.headers = headers;
-          connect();
-        });
+    serial.execute(() -> {
+      this.listener = listener;
+      this.headers = headers;
+      connect();
+    });
   }
 
   @Override
@@ -92,14 +91,13 @@ final class PooledStream<Q, R> extends ClientCall<Q, R> {
   }
 
   private void whenOpen(Consumer<ClientCall<Q, R>> action) {
-    serial.execute(
-        () -> {
-          if (current != null && current.open) {
-            action.accept(current.call);
-          } else if (!finished) {
-            heldBack.add(action);
-          }
-        });
+    serial.execute(() -> {
+      if (current != null && current.open) {
+        action.accept(current.call);
+      } else if (!finished) {
+        heldBack.add(action);
+      }
+    });
   }
 
   private void connect() {
@@ -180,26 +178,24 @@ final class PooledStream<Q, R> extends ClientCall<Q, R> {
     }
 
     private void ifCurrent(Runnable task) {
-      serial.execute(
-          () -> {
-            if (current == this) {
-              task.run();
-            }
-          });
+      serial.execute(() -> {
+        if (current == this) {
+          task.run();
+        }
+      });
     }
 
     @Override
     public void onReady() {
-      ifCurrent(
-          () -> {
-            if (!open) {
-              open = true;
-              member.open.incrementAndGet();
-              heldBack.forEach(action -> action.accept(call));
-              heldBack.clear();
-            }
-            listener.onReady();
-          });
+      ifCurrent(() -> {
+        if (!open) {
+          open = true;
+          member.open.incrementAndGet();
+          heldBack.forEach(action -> action.accept(call));
+          heldBack.clear();
+        }
+        listener.onReady();
+      });
     }
 
     @Override

@@ -84,7 +84,7 @@ public final class PrefixCache<T> implements AutoCloseable {
     Future<?> timer =
         transport.schedule(
             () -> cache.serial.execute(() -> cache.timeOut(timeout)), timeout.toNanos());
-    cache.ready.whenComplete((unused, error) -> timer.cancel(false));
+    cache.ready.whenComplete((_, error) -> timer.cancel(false));
     cache.follow();
     return new PendingResource<>(cache.ready, cache::close);
   }
@@ -186,16 +186,14 @@ public final class PrefixCache<T> implements AutoCloseable {
   }
 
   private <R> void continueAfter(CompletableFuture<R> future, Consumer<R> action) {
-    future.whenComplete(
-        (result, error) ->
-            serial.execute(
-                () -> {
-                  if (error != null) {
-                    fail(Futures.unwrap(error));
-                  } else if (failure == null) {
-                    action.accept(result);
-                  }
-                }));
+    future.whenComplete((result, error) ->
+        serial.execute(() -> {
+          if (error != null) {
+            fail(Futures.unwrap(error));
+          } else if (failure == null) {
+            action.accept(result);
+          }
+        }));
   }
 
   /** Pauses for each listener call, so that the listener reads the state after its change. */
@@ -204,8 +202,7 @@ public final class PrefixCache<T> implements AutoCloseable {
       Runnable notification = apply(changes.next());
       if (notification != null) {
         continueAfter(
-            CompletableFuture.runAsync(notification, transport.executor()),
-            unused -> applyAll(changes));
+            CompletableFuture.runAsync(notification, transport.executor()), _ -> applyAll(changes));
         return;
       }
     }

@@ -48,13 +48,12 @@ final class RenewingSession {
                 error == null ? stream.send(call) : CompletableFuture.failedFuture(error),
                 response);
 
-    serial.execute(
-        () -> {
-          if (renewals > stream.renewals && heldBack == null && !closed) {
-            replaceStream();
-          }
-          runInOrder(send);
-        });
+    serial.execute(() -> {
+      if (renewals > stream.renewals && heldBack == null && !closed) {
+        replaceStream();
+      }
+      runInOrder(send);
+    });
     return response;
   }
 
@@ -62,11 +61,10 @@ final class RenewingSession {
   CompletableFuture<Void> finish() {
     long renewals = transport.security().renewals();
     var finished = new CompletableFuture<Void>();
-    serial.execute(
-        () -> {
-          closed = true;
-          runInOrder(error -> forward(finishStream(renewals), finished));
-        });
+    serial.execute(() -> {
+      closed = true;
+      runInOrder(error -> forward(finishStream(renewals), finished));
+    });
     return finished;
   }
 
@@ -111,13 +109,12 @@ final class RenewingSession {
   }
 
   private static <T> void forward(CompletableFuture<T> source, CompletableFuture<T> target) {
-    source.whenComplete(
-        (value, error) -> {
-          if (error == null) {
-            target.complete(value);
-          } else {
-            target.completeExceptionally(Futures.unwrap(error));
-          }
-        });
+    source.whenComplete((value, error) -> {
+      if (error == null) {
+        target.complete(value);
+      } else {
+        target.completeExceptionally(Futures.unwrap(error));
+      }
+    });
   }
 }

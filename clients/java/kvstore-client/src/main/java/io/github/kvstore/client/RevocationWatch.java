@@ -52,10 +52,8 @@ final class RevocationWatch {
   private void follow(KeyObserver observer) {
     stream
         .next()
-        .whenComplete(
-            (changes, error) ->
-                serial.execute(
-                    error == null ? () -> receive(observer, changes) : () -> failed(error)));
+        .whenComplete((changes, error) ->
+            serial.execute(error == null ? () -> receive(observer, changes) : () -> failed(error)));
   }
 
   private void receive(KeyObserver observer, List<Change> changes) {

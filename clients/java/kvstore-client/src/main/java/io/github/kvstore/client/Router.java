@@ -191,7 +191,7 @@ final class Router {
     } catch (RuntimeException e) {
       LOG.log(System.Logger.Level.WARNING, "cannot refresh the routing table", e);
     } finally {
-      long doubled = Math.max(MIN_INTERVAL, Math.min(2 * interval, MAX_INTERVAL));
+      long doubled = Math.clamp(2 * interval, MIN_INTERVAL, MAX_INTERVAL);
       interval = changed ? MIN_INTERVAL : doubled;
       refreshedAt = System.nanoTime();
       refreshing.set(false);
@@ -222,14 +222,13 @@ final class Router {
 
   private CompletableFuture<Void> checkHealth(Node node) {
     return isServing(node)
-        .thenAccept(
-            serves -> {
-              if (serves) {
-                node.healthy = true;
-              } else {
-                failedAt(node);
-              }
-            });
+        .thenAccept(serves -> {
+          if (serves) {
+            node.healthy = true;
+          } else {
+            failedAt(node);
+          }
+        });
   }
 
   /** Makes a single attempt, whose result is null after an error. */

@@ -81,11 +81,10 @@ final class SessionStream {
   /** Completes once no operation is in flight, with whether every operation got its response. */
   CompletableFuture<Boolean> drain() {
     var result = new CompletableFuture<Boolean>();
-    serial.execute(
-        () -> {
-          drained = result;
-          reportIfDrained();
-        });
+    serial.execute(() -> {
+      drained = result;
+      reportIfDrained();
+    });
     limit(result, timeout);
     return result;
   }
@@ -119,27 +118,25 @@ final class SessionStream {
             unary.isWrite(),
             SessionResponse.getDescriptor().findFieldByName(field.getName()),
             response);
-    serial.execute(
-        () -> {
-          if (rejection != null) {
-            response.completeExceptionally(rejection.get());
-          } else {
-            inFlight.put(++lastId, operation);
-            call.sendMessage(request.setId(lastId).build());
-          }
-        });
+    serial.execute(() -> {
+      if (rejection != null) {
+        response.completeExceptionally(rejection.get());
+      } else {
+        inFlight.put(++lastId, operation);
+        call.sendMessage(request.setId(lastId).build());
+      }
+    });
     return (CompletableFuture<R>) response;
   }
 
   /** Half-closes the stream, after which the server sends the remaining responses. */
   CompletableFuture<Void> finish(Duration timeout) {
-    serial.execute(
-        () -> {
-          rejection = () -> Errors.closed("the session");
-          if (call != null) {
-            call.halfClose();
-          }
-        });
+    serial.execute(() -> {
+      rejection = () -> Errors.closed("the session");
+      if (call != null) {
+        call.halfClose();
+      }
+    });
     limit(ended, timeout);
     return ended;
   }
@@ -244,11 +241,10 @@ final class SessionStream {
     }
     inFlight
         .values()
-        .forEach(
-            operation ->
-                operation
-                    .response()
-                    .completeExceptionally(errorOf(status, trailers, operation.write())));
+        .forEach(operation ->
+            operation
+                .response()
+                .completeExceptionally(errorOf(status, trailers, operation.write())));
     lostOperations = !inFlight.isEmpty();
     inFlight.clear();
     reportIfDrained();
@@ -285,12 +281,11 @@ final class SessionStream {
     }
 
     void ifCurrent(Runnable action) {
-      serial.execute(
-          () -> {
-            if (listener == this) {
-              action.run();
-            }
-          });
+      serial.execute(() -> {
+        if (listener == this) {
+          action.run();
+        }
+      });
     }
   }
 }

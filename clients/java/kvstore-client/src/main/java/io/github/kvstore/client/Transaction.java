@@ -198,12 +198,11 @@ public final class Transaction {
     if (comment != null && !writes.isEmpty()) {
       request.setComment(comment);
     }
-    reads.forEach(
-        (key, entry) ->
-            request
-                .addConditionsBuilder()
-                .setKey(key)
-                .setVersion(entry.map(Entry::version).orElse(0L)));
+    reads.forEach((key, entry) ->
+        request
+            .addConditionsBuilder()
+            .setKey(key)
+            .setVersion(entry.map(Entry::version).orElse(0L)));
     return execute(
         Call.of(KvServiceGrpc.getTxnMethod(), request.build(), TxnResponse::getSucceeded));
   }
@@ -226,20 +225,19 @@ public final class Transaction {
     synchronized (lock) {
       checkOpen();
       // Concurrent readers of a key must all see the version that the commit validates.
-      return reads.computeIfAbsent(key, unused -> fetched);
+      return reads.computeIfAbsent(key, _ -> fetched);
     }
   }
 
   private void write(String key, Supplier<Op> op) {
-    track(
-        () -> {
-          Operation encoded = op.get().toProto(transport.json());
+    track(() -> {
+      Operation encoded = op.get().toProto(transport.json());
 
-          synchronized (lock) {
-            checkOpen();
-            return writes.merge(key, encoded, Transaction::overwrite);
-          }
-        });
+      synchronized (lock) {
+        checkOpen();
+        return writes.merge(key, encoded, Transaction::overwrite);
+      }
+    });
   }
 
   /** Counts a call as pending while it runs, and records its failure. */

@@ -150,20 +150,18 @@ final class Transport {
     CompletableFuture<R> future = invoke(call, timeout);
     var result = new CompletableFuture<T>();
     result.whenComplete((value, error) -> future.cancel(false));
-    future.whenComplete(
-        (response, thrown) ->
-            dispatch(
-                () -> {
-                  try {
-                    KvException error =
-                        thrown instanceof CancellationException
-                            ? abandoned(call, "the call was cancelled")
-                            : (KvException) thrown;
-                    result.complete(finish(call, started, response, error));
-                  } catch (Throwable e) {
-                    result.completeExceptionally(e);
-                  }
-                }));
+    future.whenComplete((response, thrown) ->
+        dispatch(() -> {
+          try {
+            KvException error =
+                thrown instanceof CancellationException
+                    ? abandoned(call, "the call was cancelled")
+                    : (KvException) thrown;
+            result.complete(finish(call, started, response, error));
+          } catch (Throwable e) {
+            result.completeExceptionally(e);
+          }
+        }));
     return result;
   }
 
@@ -246,14 +244,13 @@ final class Transport {
    */
   void connectToEndpoints() {
     if (connecting.compareAndSet(false, true)) {
-      Threads.POOL.execute(
-          () -> {
-            try {
-              endpoints.forEach(node -> node.unary.connect());
-            } finally {
-              connecting.set(false);
-            }
-          });
+      Threads.POOL.execute(() -> {
+        try {
+          endpoints.forEach(node -> node.unary.connect());
+        } finally {
+          connecting.set(false);
+        }
+      });
     }
   }
 

@@ -53,20 +53,18 @@ final class UnaryCall<Q, R> {
     follower = route.follower();
     leader = route.leader();
     CompletableFuture<Void> supported = transport.checkVersion(call.request(), timeout);
-    result.whenComplete(
-        (response, error) -> {
-          router.end(hint);
-          supported.cancel(false);
-          cancelIfAbandoned();
-        });
-    supported.whenComplete(
-        (ignored, error) -> {
-          if (error == null) {
-            attempt();
-          } else {
-            result.completeExceptionally(error);
-          }
-        });
+    result.whenComplete((response, error) -> {
+      router.end(hint);
+      supported.cancel(false);
+      cancelIfAbandoned();
+    });
+    supported.whenComplete((_, error) -> {
+      if (error == null) {
+        attempt();
+      } else {
+        result.completeExceptionally(error);
+      }
+    });
     return result;
   }
 

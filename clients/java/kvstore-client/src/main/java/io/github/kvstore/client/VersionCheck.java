@@ -82,20 +82,19 @@ final class VersionCheck {
     Duration remaining = Duration.ofNanos(deadline - System.nanoTime());
     transport
         .invokeWithFailoverLimit(transport.calls().ring(), remaining)
-        .whenComplete(
-            (ring, error) -> {
-              int version = error == null ? ring.getClusterVersion() : 0;
-              if (error instanceof KvException e && e.code() != Code.UNIMPLEMENTED) {
-                result.completeExceptionally(e);
-              } else if (version >= required) {
-                clusterVersion = version;
-                result.complete(null);
-              } else if (lastPoll - System.nanoTime() < INTERVAL) {
-                result.completeExceptionally(unsupported(required, version));
-              } else if (!result.isDone()) {
-                Threads.schedule(() -> poll(result, required, deadline, lastPoll), INTERVAL);
-              }
-            });
+        .whenComplete((ring, error) -> {
+          int version = error == null ? ring.getClusterVersion() : 0;
+          if (error instanceof KvException e && e.code() != Code.UNIMPLEMENTED) {
+            result.completeExceptionally(e);
+          } else if (version >= required) {
+            clusterVersion = version;
+            result.complete(null);
+          } else if (lastPoll - System.nanoTime() < INTERVAL) {
+            result.completeExceptionally(unsupported(required, version));
+          } else if (!result.isDone()) {
+            Threads.schedule(() -> poll(result, required, deadline, lastPoll), INTERVAL);
+          }
+        });
   }
 
   private static KvException unsupported(int required, int version) {

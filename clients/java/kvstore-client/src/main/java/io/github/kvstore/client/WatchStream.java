@@ -68,14 +68,13 @@ final class WatchStream {
     stream.ended.thenRun(transport.onClose(() -> stream.end(Errors.closed("the client"))));
     transport
         .checkVersion(stream.cursor.request(), timeout)
-        .whenComplete(
-            (unused, error) -> {
-              if (error == null) {
-                stream.serial.execute(stream::connect);
-              } else {
-                stream.end(Futures.unwrap(error));
-              }
-            });
+        .whenComplete((_, error) -> {
+          if (error == null) {
+            stream.serial.execute(stream::connect);
+          } else {
+            stream.end(Futures.unwrap(error));
+          }
+        });
     return stream;
   }
 
@@ -102,15 +101,14 @@ final class WatchStream {
   /** Returns the changes of the next message, possibly none. Only one call may be pending. */
   CompletableFuture<List<Change>> next() {
     var changes = new CompletableFuture<List<Change>>();
-    serial.execute(
-        () -> {
-          if (failure != null) {
-            changes.completeExceptionally(failure);
-          } else {
-            demand = changes;
-            requestMessage();
-          }
-        });
+    serial.execute(() -> {
+      if (failure != null) {
+        changes.completeExceptionally(failure);
+      } else {
+        demand = changes;
+        requestMessage();
+      }
+    });
     return changes;
   }
 
@@ -133,17 +131,16 @@ final class WatchStream {
   }
 
   private void end(Throwable error) {
-    serial.execute(
-        () -> {
-          if (failure == null) {
-            failure = error;
-            disconnect();
-            ended.complete(null);
-            if (demand != null) {
-              demand.completeExceptionally(error);
-            }
-          }
-        });
+    serial.execute(() -> {
+      if (failure == null) {
+        failure = error;
+        disconnect();
+        ended.complete(null);
+        if (demand != null) {
+          demand.completeExceptionally(error);
+        }
+      }
+    });
   }
 
   private void connect() {
@@ -269,12 +266,11 @@ final class WatchStream {
     }
 
     private void ifCurrent(Runnable action) {
-      serial.execute(
-          () -> {
-            if (attempt == this) {
-              action.run();
-            }
-          });
+      serial.execute(() -> {
+        if (attempt == this) {
+          action.run();
+        }
+      });
     }
   }
 }

@@ -264,11 +264,10 @@ class FrozenNodeTest {
     fixtures.add(fixture);
 
     Future<?> result =
-        inBackground(
-            () -> {
-              scenario.run(fixture);
-              return direct.deleteRange(KeyRange.prefix(fixture.key));
-            });
+        inBackground(() -> {
+          scenario.run(fixture);
+          return direct.deleteRange(KeyRange.prefix(fixture.key));
+        });
 
     // If all cases connected at once, slow connections would fail over before their relays froze.
     waitUntil(() -> fixture.relay.isFrozen() || result.isDone());

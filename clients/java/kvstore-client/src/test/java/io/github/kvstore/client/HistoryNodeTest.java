@@ -24,12 +24,11 @@ class HistoryNodeTest {
     assertThat(policy.keep()).isEqualTo(hour);
 
     long second = client.putRaw("c/a", new byte[] {-1}, PutOptions.defaults().withComment("break"));
-    client.transact(
-        transaction -> {
-          transaction.delete("c/a");
-          transaction.setComment("remove");
-          return null;
-        });
+    client.transact(transaction -> {
+      transaction.delete("c/a");
+      transaction.setComment("remove");
+      return null;
+    });
     assertThat(client.historyPrefix("c/", HistoryOptions.defaults().withDeletedOnly()))
         .map(KeyVersion::entry)
         .containsExactly(Optional.empty());

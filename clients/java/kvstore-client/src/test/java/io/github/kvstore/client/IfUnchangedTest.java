@@ -57,11 +57,10 @@ class IfUnchangedTest {
     assertThatThrownBy(() -> commits.apply(other)).isInstanceOf(InvalidArgumentException.class);
 
     Optional<Entry> buffered =
-        client.transact(
-            tx -> {
-              tx.put("a", 2);
-              return tx.get("a");
-            });
+        client.transact(tx -> {
+          tx.put("a", 2);
+          return tx.get("a");
+        });
     assertThatThrownBy(() -> commits.apply(buffered)).hasMessageContaining("get the key again");
   }
 }

@@ -207,11 +207,10 @@ class LockTest extends ScriptedCluster {
   void interruptRevokesTheLease() throws Exception {
     var thread = new CompletableFuture<Thread>();
     var lock =
-        inBackground(
-            () -> {
-              thread.complete(Thread.currentThread());
-              return client.lock("l", OPTIONS);
-            });
+        inBackground(() -> {
+          thread.complete(Thread.currentThread());
+          return client.lock("l", OPTIONS);
+        });
     first.puts.take();
     thread.get().interrupt();
     assertFails(lock, KvException.class);

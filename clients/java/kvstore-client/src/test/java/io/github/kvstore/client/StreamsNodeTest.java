@@ -74,11 +74,10 @@ class StreamsNodeTest {
     try (var shared = server.clientBuilder().executor(executor).build()) {
       var delivered = new CountDownLatch(120); // More streams than one connection carries.
       var subscriptions =
-          Stream.generate(
-                  () ->
-                      shared.watch(
-                          WatchOptions.key(key),
-                          change -> shared.get(key).ifPresent(entry -> delivered.countDown())))
+          Stream.generate(() ->
+                  shared.watch(
+                      WatchOptions.key(key),
+                      change -> shared.get(key).ifPresent(entry -> delivered.countDown())))
               .limit(120)
               .toList();
       client.put(key, 1);

@@ -48,11 +48,10 @@ class ThreadingTest extends FakeNodeFixture {
       client
           .async()
           .get("a")
-          .thenRun(
-              () -> {
-                blocked.countDown();
-                release.join();
-              });
+          .thenRun(() -> {
+            blocked.countDown();
+            release.join();
+          });
     }
     attached.complete(null);
     blocked.await();
@@ -65,15 +64,13 @@ class ThreadingTest extends FakeNodeFixture {
     KvClient client =
         own(
             builder(serve(service))
-                .listener(
-                    (operation, duration, error) -> {
-                      seen.add(operation + " " + error + " " + Thread.currentThread().getName());
-                      throw new IllegalStateException("expected by the test");
-                    })
-                .executor(
-                    task -> {
-                      throw new RejectedExecutionException();
-                    })
+                .listener((operation, duration, error) -> {
+                  seen.add(operation + " " + error + " " + Thread.currentThread().getName());
+                  throw new IllegalStateException("expected by the test");
+                })
+                .executor(task -> {
+                  throw new RejectedExecutionException();
+                })
                 .build());
     service.failures.addAll(
         List.of(Status.UNAVAILABLE.asException(), FakeNode.error(Code.NOT_FOUND, "KEY_NOT_FOUND")));

@@ -39,11 +39,10 @@ class TransactTest extends FakeNodeFixture {
     var result =
         client
             .async()
-            .transact(
-                tx -> {
-                  tx.put("a", tx.get("a", Integer.class).orElseThrow() + 1);
-                  return tx.get("a", Integer.class);
-                });
+            .transact(tx -> {
+              tx.put("a", tx.get("a", Integer.class).orElseThrow() + 1);
+              return tx.get("a", Integer.class);
+            });
     assertThat(result.get()).contains(2);
     assertThat(commits)
         .extracting(txn -> txn.getConditions(0).getVersion())
@@ -81,24 +80,21 @@ class TransactTest extends FakeNodeFixture {
 
   @Test
   void keepTtlInheritsFromABufferedWrite() {
-    client.transactWithoutResult(
-        tx -> {
-          tx.putRaw("a", new byte[1], PutOptions.ttl(Duration.ofSeconds(9)));
-          tx.put("a", 2, PutOptions.defaults().withKeepTtl());
-        });
+    client.transactWithoutResult(tx -> {
+      tx.putRaw("a", new byte[1], PutOptions.ttl(Duration.ofSeconds(9)));
+      tx.put("a", 2, PutOptions.defaults().withKeepTtl());
+    });
     assertThat(commits.get(0).getOperations(0).getPut())
         .isEqualTo(PutOperation.newBuilder().setKey("a").setValue("2").setTtl(9).build());
   }
 
   @Test
   void keepTtlDoesNotReviveABufferedDelete() {
-    assertThatThrownBy(
-            () ->
-                client.transactWithoutResult(
-                    tx -> {
-                      tx.delete("a");
-                      tx.put("a", 2, PutOptions.defaults().withKeepTtl());
-                    }))
+    assertThatThrownBy(() ->
+            client.transactWithoutResult(tx -> {
+              tx.delete("a");
+              tx.put("a", 2, PutOptions.defaults().withKeepTtl());
+            }))
         .isInstanceOf(KeyNotFoundException.class);
     assertThat(commits).isEmpty();
   }
@@ -128,11 +124,10 @@ class TransactTest extends FakeNodeFixture {
 
   @Test
   void functionMayReturnAnUnrelatedFuture() {
-    client.transact(
-        tx -> {
-          tx.put("a", 1);
-          return new CompletableFuture<>();
-        });
+    client.transact(tx -> {
+      tx.put("a", 1);
+      return new CompletableFuture<>();
+    });
     assertThat(commits).hasSize(1);
   }
 

@@ -48,10 +48,9 @@ final class Caller {
       CompletableFuture.delayedExecutor(cancelMillis, TimeUnit.MILLISECONDS)
           .execute(() -> call.cancel(false));
     }
-    var unused =
-        call.whenComplete(
-            (result, error) ->
-                System.out.println(words[0] + " " + outcome(result, error, words[3])));
+    var _ =
+        call.whenComplete((result, error) ->
+            System.out.println(words[0] + " " + outcome(result, error, words[3])));
   }
 
   private static String outcome(Object result, Throwable error, String value) {

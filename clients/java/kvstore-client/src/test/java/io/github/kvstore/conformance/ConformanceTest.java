@@ -81,7 +81,7 @@ final class ConformanceTest {
   }
 
   private static void readUntilClosed(KvClient client) {
-    var unused = client.async().get("absent").thenRunAsync(() -> readUntilClosed(client));
+    var _ = client.async().get("absent").thenRunAsync(() -> readUntilClosed(client));
   }
 
   @TestFactory

@@ -36,12 +36,11 @@ final class TransactionMistakes {
     try {
       switch (mistake) {
         case "pending_read" ->
-            runner.transact(
-                tx -> {
-                  startRead(tx, other, resume);
-                  return write.apply(tx);
-                });
-        case "deferred_body" -> runner.transact(tx -> resume.thenApply(unused -> write.apply(tx)));
+            runner.transact(tx -> {
+              startRead(tx, other, resume);
+              return write.apply(tx);
+            });
+        case "deferred_body" -> runner.transact(tx -> resume.thenApply(_ -> write.apply(tx)));
         case "late_read" -> ((Transaction) runner.transact(write)).get(other);
         case "late_write" -> ((Transaction) runner.transact(write)).put(other, 1);
         default -> throw new AssertionError("unknown mistake " + mistake);
@@ -59,11 +58,10 @@ final class TransactionMistakes {
     var pending = new CompletableFuture<Void>();
     Runnable task =
         () -> {
-          PAUSE.set(
-              () -> {
-                pending.complete(null);
-                resume.join();
-              });
+          PAUSE.set(() -> {
+            pending.complete(null);
+            resume.join();
+          });
           tx.put(key, tx.get(key, Integer.class).orElse(0) + 1);
         };
 

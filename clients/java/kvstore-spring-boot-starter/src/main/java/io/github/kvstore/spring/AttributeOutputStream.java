@@ -39,17 +39,17 @@ final class AttributeOutputStream extends ObjectOutputStream {
   }
 
   private static Throwable substitute(Throwable error) {
-    Throwable copy;
-    if (error instanceof SQLException sql) {
-      // Spring's and Hibernate's exceptions cast their cause to this class.
-      var sqlCopy = new SQLException(sql.toString(), sql.getSQLState(), sql.getErrorCode());
-      sqlCopy.setNextException(sql.getNextException());
-      copy = sqlCopy;
-    } else if (error instanceof IOException) {
-      copy = new IOException(error.toString());
-    } else {
-      copy = new RuntimeException(error.toString());
-    }
+    Throwable copy =
+        switch (error) {
+          case SQLException sql -> {
+            // Spring's and Hibernate's exceptions cast their cause to this class.
+            var sqlCopy = new SQLException(sql.toString(), sql.getSQLState(), sql.getErrorCode());
+            sqlCopy.setNextException(sql.getNextException());
+            yield sqlCopy;
+          }
+          case IOException _ -> new IOException(error.toString());
+          default -> new RuntimeException(error.toString());
+        };
 
     copy.initCause(error.getCause());
     copy.setStackTrace(error.getStackTrace());

@@ -37,13 +37,11 @@ final class CacheExecutor implements Executor {
 
   @Override
   public void execute(Runnable task) {
-    pool.execute(
-        () ->
-            withLoader(
-                () -> {
-                  task.run();
-                  return null;
-                }));
+    pool.execute(() ->
+        withLoader(() -> {
+          task.run();
+          return null;
+        }));
   }
 
   /** Runs a task on the current thread, with the application's class loader. */

@@ -91,15 +91,14 @@ final class DeserializationBudget {
     }
 
     long weight = 1;
-    if (value instanceof Map<?, ?> map) {
-      weight += spend(map.keySet()) + spend(map.values());
-    } else if (value instanceof Collection<?> elements) {
-      weight += spend(elements);
-    } else if (value instanceof Object[] elements) {
-      weight += spend(Arrays.asList(elements));
-    } else if (value instanceof Map.Entry<?, ?> entry) {
-      weight += spend(Arrays.asList(entry.getKey(), entry.getValue()));
-    }
+    weight +=
+        switch (value) {
+          case Map<?, ?> map -> spend(map.keySet()) + spend(map.values());
+          case Collection<?> elements -> spend(elements);
+          case Object[] elements -> spend(Arrays.asList(elements));
+          case Map.Entry<?, ?> entry -> spend(Arrays.asList(entry.getKey(), entry.getValue()));
+          default -> 0;
+        };
     for (Field field : HASHING.get(value.getClass()).fields()) {
       weight += spendOn(ReflectionUtils.getField(field, value));
     }

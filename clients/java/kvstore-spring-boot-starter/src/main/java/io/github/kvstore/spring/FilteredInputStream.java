@@ -37,11 +37,10 @@ class FilteredInputStream extends ConfigurableObjectInputStream {
 
     // Keep the JVM-wide filter, which a stream's own filter would replace.
     ObjectInputFilter global = getObjectInputFilter();
-    setObjectInputFilter(
-        info -> {
-          check(info);
-          return global == null ? ObjectInputFilter.Status.ALLOWED : global.checkInput(info);
-        });
+    setObjectInputFilter(info -> {
+      check(info);
+      return global == null ? ObjectInputFilter.Status.ALLOWED : global.checkInput(info);
+    });
   }
 
   @Override

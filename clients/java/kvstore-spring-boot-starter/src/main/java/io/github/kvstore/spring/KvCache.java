@@ -128,11 +128,10 @@ final class KvCache implements Cache {
     String storeKey = storeKey(key);
     return (CompletableFuture<T>)
         retrieve(key)
-            .thenCompose(
-                cached ->
-                    cached == null
-                        ? loadAsync(storeKey, loader)
-                        : CompletableFuture.completedFuture(cached.get()));
+            .thenCompose(cached ->
+                cached == null
+                    ? loadAsync(storeKey, loader)
+                    : CompletableFuture.completedFuture(cached.get()));
   }
 
   @Override
@@ -146,14 +145,13 @@ final class KvCache implements Cache {
     String text = encode(value);
     if (text != null) {
       try {
-        return client.transact(
-            txn -> {
-              ValueWrapper existing = decode(txn.get(storeKey));
-              if (existing == null) {
-                txn.putText(storeKey, text, options);
-              }
-              return existing;
-            });
+        return client.transact(txn -> {
+          ValueWrapper existing = decode(txn.get(storeKey));
+          if (existing == null) {
+            txn.putText(storeKey, text, options);
+          }
+          return existing;
+        });
       } catch (InvalidArgumentException e) {
         logSkipped(value, e);
       }
@@ -204,18 +202,17 @@ final class KvCache implements Cache {
       return running.result();
     }
     onExecutor(client.async().get(storeKey), this::decode)
-        .thenCompose(
-            cached ->
-                cached == null
-                    ? executor
-                        .withLoader(loader)
-                        .<Object>thenApplyAsync(
-                            value -> {
-                              store(storeKey, value);
-                              return value;
-                            },
-                            executor)
-                    : CompletableFuture.completedFuture(cached.get()))
+        .thenCompose(cached ->
+            cached == null
+                ? executor
+                    .withLoader(loader)
+                    .<Object>thenApplyAsync(
+                        value -> {
+                          store(storeKey, value);
+                          return value;
+                        },
+                        executor)
+                : CompletableFuture.completedFuture(cached.get()))
         .whenCompleteAsync((value, error) -> finish(storeKey, load, value, error), executor);
     return load.result();
   }
@@ -244,15 +241,14 @@ final class KvCache implements Cache {
 
   /** Returns null if the value cannot be cached. */
   private String encode(Object value) {
-    return executor.withLoader(
-        () -> {
-          try {
-            return codec.encode(value);
-          } catch (IOException e) {
-            logSkipped(value, e);
-            return null;
-          }
-        });
+    return executor.withLoader(() -> {
+      try {
+        return codec.encode(value);
+      } catch (IOException e) {
+        logSkipped(value, e);
+        return null;
+      }
+    });
   }
 
   private void logSkipped(Object value, Exception reason) {
@@ -294,17 +290,15 @@ final class KvCache implements Cache {
       return null;
     }
 
-    return executor.withLoader(
-        () -> {
-          try {
-            return new SimpleValueWrapper(codec.decode(entry.get().text()));
-          } catch (IOException | RuntimeException e) {
-            log.warn(
-                "unreadable",
-                "Ignoring an unreadable entry of cache " + name + ": " + e.getMessage());
-            return null;
-          }
-        });
+    return executor.withLoader(() -> {
+      try {
+        return new SimpleValueWrapper(codec.decode(entry.get().text()));
+      } catch (IOException | RuntimeException e) {
+        log.warn(
+            "unreadable", "Ignoring an unreadable entry of cache " + name + ": " + e.getMessage());
+        return null;
+      }
+    });
   }
 
   private static boolean isAbsent(Optional<Entry> entry) {

@@ -26,10 +26,7 @@ public final class KvMetricsAutoConfiguration {
   MeterBinder kvCacheMetrics(KvCacheManager caches) {
     // Boot's own cache metrics cover only the caches that exist at startup.
     return registry ->
-        caches.onLookup(
-            (cache, result) ->
-                registry
-                    .counter("kvstore.cache.gets", "cache", cache, "result", result)
-                    .increment());
+        caches.onLookup((cache, result) ->
+            registry.counter("kvstore.cache.gets", "cache", cache, "result", result).increment());
   }
 }

@@ -168,15 +168,14 @@ public final class KvSessionRepository implements FindByIndexNameSessionReposito
 
     try (Stream<Entry> entries =
         client.range(KeyRange.prefix(prefix), RangeOptions.filter(filter))) {
-      entries.forEach(
-          entry -> {
-            String id = entry.key().equals(currentKey) ? currentId : alias(entry);
-            // Another application's prefix may start with this one.
-            KvHttpSession session = key(id).equals(entry.key()) ? read(entry, id) : null;
-            if (session != null && user.equals(PRINCIPALS.resolveIndexValueFor(session))) {
-              found.put(id, session);
-            }
-          });
+      entries.forEach(entry -> {
+        String id = entry.key().equals(currentKey) ? currentId : alias(entry);
+        // Another application's prefix may start with this one.
+        KvHttpSession session = key(id).equals(entry.key()) ? read(entry, id) : null;
+        if (session != null && user.equals(PRINCIPALS.resolveIndexValueFor(session))) {
+          found.put(id, session);
+        }
+      });
     }
   }
 
@@ -228,15 +227,13 @@ public final class KvSessionRepository implements FindByIndexNameSessionReposito
 
   /** Atomically gives a session a new id, unless the session has ended. */
   void move(String oldId, String newId) {
-    client.transactWithoutResult(
-        txn -> {
-          txn.get(key(oldId))
-              .ifPresent(
-                  entry -> {
-                    txn.putText(key(newId), entry.text(), expiry(interval(parse(entry))));
-                    txn.delete(key(oldId));
-                  });
-        });
+    client.transactWithoutResult(txn -> {
+      txn.get(key(oldId))
+          .ifPresent(entry -> {
+            txn.putText(key(newId), entry.text(), expiry(interval(parse(entry))));
+            txn.delete(key(oldId));
+          });
+    });
   }
 
   /** Takes two writes, because a patch keeps the TTL and a transaction writes a key only once. */
@@ -261,13 +258,11 @@ public final class KvSessionRepository implements FindByIndexNameSessionReposito
   private void updateWithInterval(String key, KvHttpSession session) {
     ObjectNode changes = changes(session);
     Duration interval = session.getMaxInactiveInterval();
-    client.transactWithoutResult(
-        txn -> {
-          txn.get(key)
-              .ifPresent(
-                  entry ->
-                      txn.putText(key, merge(parse(entry), changes).toString(), expiry(interval)));
-        });
+    client.transactWithoutResult(txn -> {
+      txn.get(key)
+          .ifPresent(
+              entry -> txn.putText(key, merge(parse(entry), changes).toString(), expiry(interval)));
+    });
   }
 
   /** Returns the unsaved changes as a merge patch. */

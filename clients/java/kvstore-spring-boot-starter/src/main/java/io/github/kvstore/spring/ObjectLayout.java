@@ -75,7 +75,7 @@ record ObjectLayout(
     if (type.isRecord()) {
       List<String> order =
           Arrays.stream(type.getRecordComponents()).map(RecordComponent::getName).toList();
-      fields.sort(Comparator.comparing(field -> order.indexOf(field.getName())));
+      fields.sort(Comparator.comparingInt(field -> order.indexOf(field.getName())));
     } else {
       // Restore ids first, because the hash code of a child in a set may depend on its parent's id.
       fields.sort(

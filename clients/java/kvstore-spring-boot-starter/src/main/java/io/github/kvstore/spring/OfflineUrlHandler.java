@@ -16,6 +16,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
  * Keeps {@link URL#hashCode} and {@link URL#equals} from resolving the host during deserialization.
  * URLs cannot simply be rejected, because the issuer of an OpenID Connect token is a URL.
  */
+@SuppressWarnings("deprecation") // URL.of needs a URI, and a stored URL may not be a valid one.
 final class OfflineUrlHandler extends URLStreamHandler {
   private static final int NOT_HASHED = -1;
 

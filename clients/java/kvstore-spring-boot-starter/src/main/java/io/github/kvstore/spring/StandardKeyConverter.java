@@ -98,9 +98,8 @@ final class StandardKeyConverter implements KvCacheKeyConverter {
       return join(
           "Map",
           map.entrySet().stream()
-              .map(
-                  entry ->
-                      encode(entry.getKey(), depth + 1) + "=" + encode(entry.getValue(), depth + 1))
+              .map(entry ->
+                  encode(entry.getKey(), depth + 1) + "=" + encode(entry.getValue(), depth + 1))
               .sorted());
     } else if (key instanceof Date date) {
       return tuple(depth, type.getName(), Stream.of(instant(date).toString()));

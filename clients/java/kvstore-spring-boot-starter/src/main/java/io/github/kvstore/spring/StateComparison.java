@@ -33,6 +33,7 @@ import org.springframework.util.ReflectionUtils;
  * Compares a value with its deserialized copy by class and state. An application's {@code equals}
  * cannot decide this, because it may be missing or compare only an id.
  */
+@SuppressWarnings("ReferenceEquality") // Cycles and constants are recognized by identity.
 final class StateComparison {
   private final WorkLimit limit = new WorkLimit();
 
@@ -95,7 +96,7 @@ final class StateComparison {
 
     String difference = compareState(value, copy, depth + 1);
     while (difference != null && trail.size() > mark) {
-      assumed.remove(trail.remove(trail.size() - 1));
+      assumed.remove(trail.removeLast());
     }
     return difference;
   }
@@ -323,15 +324,13 @@ final class StateComparison {
   private static boolean storesHashCode(Object value, ObjectLayout layout) {
     return !layout.customForm()
         && layout.fields().stream()
-            .filter(
-                field ->
-                    !(value instanceof Serializable && Modifier.isTransient(field.getModifiers())))
+            .filter(field ->
+                !(value instanceof Serializable && Modifier.isTransient(field.getModifiers())))
             .filter(field -> field.getName().contains("hash") || field.getName().contains("Hash"))
-            .anyMatch(
-                field ->
-                    ReflectionUtils.getField(field, value) instanceof Integer hash
-                        && hash != 0
-                        && hash == value.hashCode());
+            .anyMatch(field ->
+                ReflectionUtils.getField(field, value) instanceof Integer hash
+                    && hash != 0
+                    && hash == value.hashCode());
   }
 
   private static boolean isContainer(Object value) {

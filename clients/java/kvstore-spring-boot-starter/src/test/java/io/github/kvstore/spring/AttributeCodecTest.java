@@ -8,7 +8,7 @@ import java.io.IOException;
 import java.io.ObjectOutputStream;
 import java.io.Serializable;
 import java.net.ConnectException;
-import java.net.URL;
+import java.net.URI;
 import java.nio.file.AccessMode;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -132,13 +132,15 @@ class AttributeCodecTest {
   void hostsAreNotResolved() throws Exception {
     // These URLs are equal only after a lookup, which the hosts file would answer.
     String stored =
-        serialize(unhashedSet(new URL("http://localhost/"), new URL("http://127.0.0.1/")));
+        serialize(
+            unhashedSet(
+                URI.create("http://localhost/").toURL(), URI.create("http://127.0.0.1/").toURL()));
     assertThat((Set<?>) codec.decode(stored)).hasSize(2);
   }
 
   @Test
   void urlsKeepTheirTextAndHashCode() throws Exception {
-    Object url = new URL("https://ada@127.0.0.1/a?b#c");
+    Object url = URI.create("https://ada@127.0.0.1/a?b#c").toURL();
     assertThat(codec.decode(serialize(url))).hasToString(url.toString()).hasSameHashCodeAs(url);
 
     var copy = (Set<?>) codec.decode(serialize(new HashSet<>(List.of(url))));

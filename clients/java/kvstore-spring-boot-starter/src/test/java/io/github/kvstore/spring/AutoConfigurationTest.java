@@ -45,16 +45,15 @@ class AutoConfigurationTest {
 
   @Test
   void configuresAllIntegrations() {
-    runner.run(
-        context ->
-            assertThat(context)
-                .hasSingleBean(KvClient.class)
-                .hasSingleBean(AsyncKvClient.class)
-                .hasSingleBean(KvCacheManager.class)
-                .hasSingleBean(KvClientMetrics.class)
-                .hasSingleBean(KvSessionRepository.class)
-                .hasBean("springSessionRepositoryFilter")
-                .hasBean("kvstoreHealthIndicator"));
+    runner.run(context ->
+        assertThat(context)
+            .hasSingleBean(KvClient.class)
+            .hasSingleBean(AsyncKvClient.class)
+            .hasSingleBean(KvCacheManager.class)
+            .hasSingleBean(KvClientMetrics.class)
+            .hasSingleBean(KvSessionRepository.class)
+            .hasBean("springSessionRepositoryFilter")
+            .hasBean("kvstoreHealthIndicator"));
   }
 
   @Test
@@ -68,14 +67,13 @@ class AutoConfigurationTest {
                 "org.springframework.boot.actuate",
                 "org.springframework.boot.health",
                 "tools.jackson"))
-        .run(
-            context ->
-                assertThat(context)
-                    .hasSingleBean(KvClient.class)
-                    .doesNotHaveBean("cacheManager")
-                    .doesNotHaveBean("kvClientMetrics")
-                    .doesNotHaveBean("sessionRepository")
-                    .doesNotHaveBean("kvstoreHealthIndicator"));
+        .run(context ->
+            assertThat(context)
+                .hasSingleBean(KvClient.class)
+                .doesNotHaveBean("cacheManager")
+                .doesNotHaveBean("kvClientMetrics")
+                .doesNotHaveBean("sessionRepository")
+                .doesNotHaveBean("kvstoreHealthIndicator"));
   }
 
   @Test
@@ -85,14 +83,13 @@ class AutoConfigurationTest {
         .withBean(NoOpCacheManager.class)
         .withBean(MapSessionRepository.class, () -> new MapSessionRepository(new HashMap<>()))
         .withBean("kvstoreHealthContributor", Object.class)
-        .run(
-            context ->
-                assertThat(context)
-                    .hasSingleBean(KvClient.class)
-                    .doesNotHaveBean(KvCacheManager.class)
-                    .doesNotHaveBean(KvSessionRepository.class)
-                    .doesNotHaveBean("springSessionRepositoryFilter")
-                    .doesNotHaveBean("kvstoreHealthIndicator"));
+        .run(context ->
+            assertThat(context)
+                .hasSingleBean(KvClient.class)
+                .doesNotHaveBean(KvCacheManager.class)
+                .doesNotHaveBean(KvSessionRepository.class)
+                .doesNotHaveBean("springSessionRepositoryFilter")
+                .doesNotHaveBean("kvstoreHealthIndicator"));
   }
 
   @Test
@@ -105,11 +102,10 @@ class AutoConfigurationTest {
     runner
         .withPropertyValues(
             "kvstore.session.enabled=false", "management.health.kvstore.enabled=false")
-        .run(
-            context ->
-                assertThat(context)
-                    .doesNotHaveBean(KvSessionRepository.class)
-                    .doesNotHaveBean("kvstoreHealthIndicator"));
+        .run(context ->
+            assertThat(context)
+                .doesNotHaveBean(KvSessionRepository.class)
+                .doesNotHaveBean("kvstoreHealthIndicator"));
   }
 
   @Test
@@ -122,12 +118,11 @@ class AutoConfigurationTest {
             "kvstore.cache.caches.users.tll")) {
       runner
           .withPropertyValues(name + "=1")
-          .run(
-              context ->
-                  assertThat(context)
-                      .getFailure()
-                      .rootCause()
-                      .hasMessageContainingAll(name, "no such property"));
+          .run(context ->
+              assertThat(context)
+                  .getFailure()
+                  .rootCause()
+                  .hasMessageContainingAll(name, "no such property"));
     }
   }
 
@@ -165,40 +160,33 @@ class AutoConfigurationTest {
             "kvstore.node.id=n1",
             "kvstore.hashRing.replication-factor=3",
             "kvstore.endpoints[0]=overridden:1")
-        .withInitializer(
-            context ->
-                context
-                    .getEnvironment()
-                    .getPropertySources()
-                    .addFirst(new SystemEnvironmentPropertySource("systemEnvironment", variables)))
-        .run(
-            context -> {
-              KvProperties properties = context.getBean(KvProperties.class);
-              assertThat(properties.endpoints()).containsExactly("127.0.0.1:1", "127.0.0.1:2");
-              assertThat(properties.timeout()).hasSeconds(30);
-              assertThat(properties.securityDir()).isEmpty();
-            });
+        .withInitializer(context ->
+            context
+                .getEnvironment()
+                .getPropertySources()
+                .addFirst(new SystemEnvironmentPropertySource("systemEnvironment", variables)))
+        .run(context -> {
+          KvProperties properties = context.getBean(KvProperties.class);
+          assertThat(properties.endpoints()).containsExactly("127.0.0.1:1", "127.0.0.1:2");
+          assertThat(properties.timeout()).hasSeconds(30);
+          assertThat(properties.securityDir()).isEmpty();
+        });
   }
 
   @Test
   void ignoresAVariableNamedLikeThePrefix() {
     var bare =
-        runner.withInitializer(
-            context ->
-                context
-                    .getEnvironment()
-                    .getPropertySources()
-                    .addFirst(
-                        new SystemEnvironmentPropertySource(
-                            "systemEnvironment", Map.of("KVSTORE", "/bin/kvstore"))));
+        runner.withInitializer(context ->
+            context
+                .getEnvironment()
+                .getPropertySources()
+                .addFirst(
+                    new SystemEnvironmentPropertySource(
+                        "systemEnvironment", Map.of("KVSTORE", "/bin/kvstore"))));
     bare.run(context -> assertThat(context.getBean(KvProperties.class).timeout()).hasSeconds(5));
     bare.withPropertyValues("kvstore.endpoint=a:1")
-        .run(
-            context ->
-                assertThat(context)
-                    .getFailure()
-                    .rootCause()
-                    .hasMessageContaining("no such property"));
+        .run(context ->
+            assertThat(context).getFailure().rootCause().hasMessageContaining("no such property"));
   }
 
   @Test
@@ -208,10 +196,9 @@ class AutoConfigurationTest {
             ObjectMapper.class,
             () ->
                 new ObjectMapper().setPropertyNamingStrategy(PropertyNamingStrategies.SNAKE_CASE));
-    jackson2.run(
-        context ->
-            assertThat(context.getBean(KvClient.class).codec().encode(new Person("Ada")))
-                .contains("first_name"));
+    jackson2.run(context ->
+        assertThat(context.getBean(KvClient.class).codec().encode(new Person("Ada")))
+            .contains("first_name"));
     jackson2
         .withBean(
             JsonMapper.class,
@@ -220,33 +207,27 @@ class AutoConfigurationTest {
                     .propertyNamingStrategy(
                         tools.jackson.databind.PropertyNamingStrategies.KEBAB_CASE)
                     .build())
-        .run(
-            context ->
-                assertThat(context.getBean(KvClient.class).codec().encode(new Person("Ada")))
-                    .contains("first-name"));
+        .run(context ->
+            assertThat(context.getBean(KvClient.class).codec().encode(new Person("Ada")))
+                .contains("first-name"));
   }
 
   @Test
   void sessionTimeoutFollowsBootsProperties() {
     var servlet = runner.withPropertyValues("server.servlet.session.timeout=90");
-    servlet.run(
-        context ->
+    servlet.run(context ->
+        assertThat(
+                context.getBean(KvSessionRepository.class).createSession().getMaxInactiveInterval())
+            .hasSeconds(90));
+    servlet
+        .withPropertyValues("spring.session.timeout=2h")
+        .run(context ->
             assertThat(
                     context
                         .getBean(KvSessionRepository.class)
                         .createSession()
                         .getMaxInactiveInterval())
-                .hasSeconds(90));
-    servlet
-        .withPropertyValues("spring.session.timeout=2h")
-        .run(
-            context ->
-                assertThat(
-                        context
-                            .getBean(KvSessionRepository.class)
-                            .createSession()
-                            .getMaxInactiveInterval())
-                    .hasHours(2));
+                .hasHours(2));
   }
 
   @Test

@@ -103,14 +103,13 @@ class CacheTest {
             "kvstore.cache.key-prefix=" + prefix,
             "kvstore.cache.caches.topUsers.ttl=2h",
             "kvstore.cache.caches.forever.ttl=0")
-        .run(
-            context -> {
-              client = context.getBean(KvClient.class);
-              caches = context.getBean(CacheManager.class);
-              users = context.getBean(Users.class);
-              context.getBeanProvider(MeterBinder.class).forEach(binder -> binder.bindTo(meters));
-              test.call();
-            });
+        .run(context -> {
+          client = context.getBean(KvClient.class);
+          caches = context.getBean(CacheManager.class);
+          users = context.getBean(Users.class);
+          context.getBeanProvider(MeterBinder.class).forEach(binder -> binder.bindTo(meters));
+          test.call();
+        });
   }
 
   private double lookups(String result) {
@@ -119,86 +118,80 @@ class CacheTest {
 
   @Test
   void cachesListsNullsAndFutures() {
-    run(
-        () -> {
-          for (int i = 0; i < 2; i++) {
-            assertThat(users.find(0, calls)).isNull();
-            assertThat(users.find(1, calls)).containsExactly(new User(1));
-            assertThat(users.findAsync(2, calls).get()).isEqualTo(new User(2));
-          }
-          assertThat(calls).hasValue(3);
-          assertThat(lookups("hit")).isEqualTo(3);
-          assertThat(
-                  meters
-                      .get("kvstore.client.calls")
-                      .tags("operation", "Put", "outcome", "OK")
-                      .timer()
-                      .count())
-              .isEqualTo(3);
-        });
+    run(() -> {
+      for (int i = 0; i < 2; i++) {
+        assertThat(users.find(0, calls)).isNull();
+        assertThat(users.find(1, calls)).containsExactly(new User(1));
+        assertThat(users.findAsync(2, calls).get()).isEqualTo(new User(2));
+      }
+      assertThat(calls).hasValue(3);
+      assertThat(lookups("hit")).isEqualTo(3);
+      assertThat(
+              meters
+                  .get("kvstore.client.calls")
+                  .tags("operation", "Put", "outcome", "OK")
+                  .timer()
+                  .count())
+          .isEqualTo(3);
+    });
   }
 
   @Test
   void uncacheableValuesRemoveTheOlderEntryAndWarnOnce(CapturedOutput output) {
-    run(
-        () -> {
-          Cache cache = caches.getCache("users");
-          for (Object value :
-              List.of(new ThreadLocal<>(), "x".repeat(2 << 20), "x".repeat(7 << 20))) {
-            cache.put("k", "old");
-            assertThat(cache.putIfAbsent("k", value).get()).isEqualTo("old");
-            cache.put("k", value);
-            assertThat(cache.get("k")).isNull();
+    run(() -> {
+      Cache cache = caches.getCache("users");
+      for (Object value : List.of(new ThreadLocal<>(), "x".repeat(2 << 20), "x".repeat(7 << 20))) {
+        cache.put("k", "old");
+        assertThat(cache.putIfAbsent("k", value).get()).isEqualTo("old");
+        cache.put("k", value);
+        assertThat(cache.get("k")).isNull();
 
-            assertThat(cache.putIfAbsent("k", value)).isNull();
-            assertThat(cache.get("k", () -> value)).isSameAs(value);
-            assertThat(cache.retrieve("k", () -> CompletableFuture.completedFuture(value)).get())
-                .isSameAs(value);
-          }
-          assertThat(
-                  output
-                      .getAll()
-                      .lines()
-                      .filter(line -> line.contains("WARN") && line.contains("Not caching")))
-              .hasSize(2)
-              .anyMatch(line -> line.contains("ThreadLocal is not serializable"));
-        });
+        assertThat(cache.putIfAbsent("k", value)).isNull();
+        assertThat(cache.get("k", () -> value)).isSameAs(value);
+        assertThat(cache.retrieve("k", () -> CompletableFuture.completedFuture(value)).get())
+            .isSameAs(value);
+      }
+      assertThat(
+              output
+                  .getAll()
+                  .lines()
+                  .filter(line -> line.contains("WARN") && line.contains("Not caching")))
+          .hasSize(2)
+          .anyMatch(line -> line.contains("ThreadLocal is not serializable"));
+    });
   }
 
   @Test
   void fieldCopiesOfRelease040AreMisses() {
-    run(
-        () -> {
-          client.putText(
-              prefix + "users/copy",
-              "{\"value\":[\"" + User.class.getName() + "(id)\",[\"java.lang.Long\",\"1\"]]}");
-          client.putText(prefix + "users/text", "{\"value\":\"Ada\"}");
+    run(() -> {
+      client.putText(
+          prefix + "users/copy",
+          "{\"value\":[\"" + User.class.getName() + "(id)\",[\"java.lang.Long\",\"1\"]]}");
+      client.putText(prefix + "users/text", "{\"value\":\"Ada\"}");
 
-          Cache cache = caches.getCache("users");
-          assertThat(cache.get("copy")).isNull();
-          assertThat(lookups("miss")).isEqualTo(1);
-          assertThat(cache.get("text", String.class)).isEqualTo("Ada");
+      Cache cache = caches.getCache("users");
+      assertThat(cache.get("copy")).isNull();
+      assertThat(lookups("miss")).isEqualTo(1);
+      assertThat(cache.get("text", String.class)).isEqualTo("Ada");
 
-          // Release 0.4.0 reads only the fields "value" and "bytes".
-          assertThat(cache.putIfAbsent("copy", new User(1))).isNull();
-          assertThat(client.get(prefix + "users/copy").orElseThrow().text())
-              .startsWith("{\"java\":");
-        });
+      // Release 0.4.0 reads only the fields "value" and "bytes".
+      assertThat(cache.putIfAbsent("copy", new User(1))).isNull();
+      assertThat(client.get(prefix + "users/copy").orElseThrow().text()).startsWith("{\"java\":");
+    });
   }
 
   @Test
   void entriesOfRelease030AreEvictedButNotServed() {
-    run(
-        () -> {
-          client.putText(
-              prefix + "users/(Long(1),a%2cb)",
-              "[\"java.time.OffsetDateTime\",\"2026-02-28T15:30:00Z\"]");
-          var key = new SimpleKey(1L, "a,b");
+    run(() -> {
+      client.putText(
+          prefix + "users/(Long(1),a%2cb)",
+          "[\"java.time.OffsetDateTime\",\"2026-02-28T15:30:00Z\"]");
+      var key = new SimpleKey(1L, "a,b");
 
-          assertThat(caches.getCache("users").get(key)).isNull();
-          assertThat(lookups("miss")).isEqualTo(1);
-          assertThat(caches.getCache("users").evictIfPresent(key)).isTrue();
-        });
+      assertThat(caches.getCache("users").get(key)).isNull();
+      assertThat(lookups("miss")).isEqualTo(1);
+      assertThat(caches.getCache("users").evictIfPresent(key)).isTrue();
+    });
   }
 
   @Test
@@ -223,12 +216,11 @@ class CacheTest {
             new Timestamp(0),
             Timestamp.from(Instant.EPOCH.plusNanos(1)));
 
-    run(
-        () -> {
-          Cache cache = caches.getCache("users");
-          keys.forEach(key -> assertThat(cache.putIfAbsent(key, key)).isNull());
-          keys.forEach(key -> assertThat(cache.get(key).get()).hasSameClassAs(key));
-        });
+    run(() -> {
+      Cache cache = caches.getCache("users");
+      keys.forEach(key -> assertThat(cache.putIfAbsent(key, key)).isNull());
+      keys.forEach(key -> assertThat(cache.get(key).get()).hasSameClassAs(key));
+    });
   }
 
   @Test
@@ -277,7 +269,7 @@ class CacheTest {
   @Test
   void asynchronousLoadsUseTheApplicationClassLoaderWhileTheCommonPoolIsBusy() {
     int parallelism = ForkJoinPool.getCommonPoolParallelism();
-    assertThat(parallelism).as("needs -XX:ActiveProcessorCount=4").isGreaterThan(1);
+    assertThat(new CompletableFuture<>().defaultExecutor()).isSameAs(ForkJoinPool.commonPool());
     var loader = new ClassLoader(getClass().getClassLoader()) {};
     var gate = new Semaphore(0);
 
@@ -332,14 +324,12 @@ class CacheTest {
 
   @Test
   void appliesDefaultAndPerCacheTtl() {
-    run(
-        () -> {
-          List.of("users", "topUsers", "forever")
-              .forEach(name -> caches.getCache(name).put("k", 1));
-          assertThat(ttl("users").orElseThrow().toMinutes()).isBetween(8L, 10L);
-          assertThat(ttl("topUsers").orElseThrow().toMinutes()).isBetween(118L, 120L);
-          assertThat(ttl("forever")).isEmpty();
-        });
+    run(() -> {
+      List.of("users", "topUsers", "forever").forEach(name -> caches.getCache(name).put("k", 1));
+      assertThat(ttl("users").orElseThrow().toMinutes()).isBetween(8L, 10L);
+      assertThat(ttl("topUsers").orElseThrow().toMinutes()).isBetween(118L, 120L);
+      assertThat(ttl("forever")).isEmpty();
+    });
   }
 
   private Optional<Duration> ttl(String cache) {
@@ -348,87 +338,80 @@ class CacheTest {
 
   @Test
   void clearingAffectsOnlyOneCache() {
-    run(
-        () -> {
-          List.of("a", "ab", "a/b").forEach(name -> caches.getCache(name).put("k", name));
-          caches.getCache("a").clear();
-          assertThat(caches.getCache("a").get("k")).isNull();
-          assertThat(caches.getCache("a/b").get("k", String.class)).isEqualTo("a/b");
-          assertThat(caches.getCache("ab").evictIfPresent("k")).isTrue();
-          assertThat(caches.getCache("ab").get("k")).isNull();
-        });
+    run(() -> {
+      List.of("a", "ab", "a/b").forEach(name -> caches.getCache(name).put("k", name));
+      caches.getCache("a").clear();
+      assertThat(caches.getCache("a").get("k")).isNull();
+      assertThat(caches.getCache("a/b").get("k", String.class)).isEqualTo("a/b");
+      assertThat(caches.getCache("ab").evictIfPresent("k")).isTrue();
+      assertThat(caches.getCache("ab").get("k")).isNull();
+    });
   }
 
   @Test
   void unreadableEntriesCountAsAbsent() {
-    run(
-        () -> {
-          client.putText(prefix + "users/k", "{\"java\":\"AAAA\"}");
-          Cache cache = caches.getCache("users");
-          assertThat(cache.get("k")).isNull();
-          assertThat(lookups("unreadable")).isEqualTo(1);
-          assertThat(cache.putIfAbsent("k", 1)).isNull();
-          assertThat(cache.putIfAbsent("k", 2).get()).isEqualTo(1);
-        });
+    run(() -> {
+      client.putText(prefix + "users/k", "{\"java\":\"AAAA\"}");
+      Cache cache = caches.getCache("users");
+      assertThat(cache.get("k")).isNull();
+      assertThat(lookups("unreadable")).isEqualTo(1);
+      assertThat(cache.putIfAbsent("k", 1)).isNull();
+      assertThat(cache.putIfAbsent("k", 2).get()).isEqualTo(1);
+    });
   }
 
   @Test
   void concurrentMissesShareOneLoad() {
-    run(
-        () -> {
-          Callable<User> call =
-              () ->
-                  users.findOnce(
-                      1,
-                      () -> {
-                        await().atMost(Duration.ofSeconds(60)).until(() -> lookups("miss") == 8);
-                        return new User(calls.incrementAndGet());
-                      });
-          var threads = Executors.newFixedThreadPool(8);
-          try {
-            for (var result : threads.invokeAll(Collections.nCopies(8, call))) {
-              assertThat(result.get()).isEqualTo(new User(1));
-            }
-          } finally {
-            threads.shutdownNow();
-          }
-        });
+    run(() -> {
+      Callable<User> call =
+          () ->
+              users.findOnce(
+                  1,
+                  () -> {
+                    await().atMost(Duration.ofSeconds(60)).until(() -> lookups("miss") == 8);
+                    return new User(calls.incrementAndGet());
+                  });
+      var threads = Executors.newFixedThreadPool(8);
+      try {
+        for (var result : threads.invokeAll(Collections.nCopies(8, call))) {
+          assertThat(result.get()).isEqualTo(new User(1));
+        }
+      } finally {
+        threads.shutdownNow();
+      }
+    });
   }
 
   @Test
   void concurrentAsynchronousMissesShareOneLoad() {
-    run(
-        () -> {
-          var gate = new CompletableFuture<Void>();
-          var results =
-              Stream.generate(
-                      () ->
-                          caches
-                              .getCache("users")
-                              .retrieve("k", () -> gate.thenApply(open -> calls.incrementAndGet())))
-                  .limit(8)
-                  .toList();
-          await().atMost(Duration.ofSeconds(60)).until(() -> lookups("miss") == 8);
-          gate.complete(null);
-          assertThat(results).allMatch(result -> result.join() == 1);
-        });
+    run(() -> {
+      var gate = new CompletableFuture<Void>();
+      var results =
+          Stream.generate(() ->
+                  caches
+                      .getCache("users")
+                      .retrieve("k", () -> gate.thenApply(open -> calls.incrementAndGet())))
+              .limit(8)
+              .toList();
+      await().atMost(Duration.ofSeconds(60)).until(() -> lookups("miss") == 8);
+      gate.complete(null);
+      assertThat(results).allMatch(result -> result.join() == 1);
+    });
   }
 
   @Test
   void failedAndRecursiveLoadsAreNotCached() {
-    run(
-        () -> {
-          assertThatThrownBy(
-                  () ->
-                      users.findOnce(
-                          1,
-                          () -> {
-                            throw new IOException();
-                          }))
-              .isInstanceOf(IOException.class);
-          assertThatThrownBy(() -> users.findOnce(1, () -> users.findOnce(1, () -> null)))
-              .hasMessageContaining("its own key");
-          assertThat(users.findOnce(1, () -> new User(1))).isEqualTo(new User(1));
-        });
+    run(() -> {
+      assertThatThrownBy(() ->
+              users.findOnce(
+                  1,
+                  () -> {
+                    throw new IOException();
+                  }))
+          .isInstanceOf(IOException.class);
+      assertThatThrownBy(() -> users.findOnce(1, () -> users.findOnce(1, () -> null)))
+          .hasMessageContaining("its own key");
+      assertThat(users.findOnce(1, () -> new User(1))).isEqualTo(new User(1));
+    });
   }
 }
