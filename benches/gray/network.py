@@ -7,7 +7,6 @@ up-N/from-N, which is the node's uplink. A queue on the node's own interface wou
 throttles local senders. No namespace has a route to the machine's network.
 """
 
-import ctypes
 import itertools
 import os
 import select
@@ -18,15 +17,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TypeVar
 
 from harness import Node, child, require, run
 
 from .tasks import first_line
 
-T = TypeVar("T")
-
-CLONE_NEWNET = 0x4000_0000
 # Without ARP, an interface sends to its own hardware address, so all interfaces share one.
 HARDWARE_ADDRESS = "02:00:00:00:00:01"
 SUBNETS = itertools.count(1)
@@ -58,12 +53,12 @@ class Namespace:
     def tc(self, arguments: str) -> str:
         return run(*self.prefix, "tc", *arguments.split())
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Calls the function in a thread inside the namespace. A socket that it returns stays in the namespace."""
 
         def enter_and_call() -> T:
             with self.path.open() as file:
-                require(ctypes.CDLL(None).setns(file.fileno(), CLONE_NEWNET) == 0, "cannot enter a network namespace")
+                os.setns(file, os.CLONE_NEWNET)
             return function()
 
         with ThreadPoolExecutor(1) as pool:

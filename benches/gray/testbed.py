@@ -23,7 +23,7 @@ SAMPLE_INTERVAL = 0.5
 @dataclass
 class Row:
     description: str
-    measure: Callable[["Testbed"], Iterator[Measurement]]
+    measure: Callable[[Testbed], Iterator[Measurement]]
     size: int = 3
     has_short_log: bool = False
 

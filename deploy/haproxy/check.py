@@ -26,7 +26,7 @@ class Front:
     def __init__(self, *manners: str) -> None:
         self.nodes = [Node(manner) for manner in manners]
 
-    def __enter__(self) -> "Front":
+    def __enter__(self) -> Front:
         self.directory = tempfile.TemporaryDirectory()
         self.http, self.grpc = free_ports(2)
         text = CONFIGURATION.read_text(encoding="utf-8")

@@ -52,7 +52,7 @@ class Cluster:
             with open(log, "w", encoding="utf-8") as output:
                 self.running.append(subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output))
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -145,7 +145,7 @@ class Prometheus:
         with open(self.log, "w", encoding="utf-8") as output:
             self.running = subprocess.Popen(["prometheus", *options], stdout=output, stderr=output)
 
-    def __enter__(self) -> "Prometheus":
+    def __enter__(self) -> Prometheus:
         return self
 
     def __exit__(self, *_: object) -> None:

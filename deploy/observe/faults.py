@@ -51,7 +51,7 @@ def wait(what: str, holds: Callable[[], object], meanwhile: Callable[[], object]
 class Node:
     """One process with its disk and its faults."""
 
-    def __init__(self, stage: "Stage", name: str, disk_mib: int = 300) -> None:
+    def __init__(self, stage: Stage, name: str, disk_mib: int = 300) -> None:
         self.stage, self.home = stage, stage.home / name
         self.http, self.grpc = next(PORTS), next(PORTS)
         self.instance = f"127.0.0.1:{self.http}"
@@ -64,7 +64,7 @@ class Node:
         (self.home / "faults").touch()
         self.leap(0)
 
-    def start(self, **settings: str) -> "Node":
+    def start(self, **settings: str) -> Node:
         """Starts the process. Settings stay for later starts."""
         self.environment |= settings
         command = [self.stage.program, "serve", f"--port={self.http}", f"--grpc-port={self.grpc}", "--data-dir=disk/data"]
@@ -145,7 +145,7 @@ class Node:
         """Stores a document."""
         return self.ask("/api/v1/json/k", b"1")
 
-    def ready(self) -> "Node":
+    def ready(self) -> Node:
         """Waits until the node serves."""
         wait("the node is ready", lambda: '"UP"' in self.ask("/actuator/health/readiness"))
         return self

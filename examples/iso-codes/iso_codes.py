@@ -2,7 +2,7 @@
 """Every record of Debian's iso-codes as one document: loads about 15,000 through `kvstore batch`, reads them all back byte for
 byte over gRPC, gRPC-Web and REST, walks a range by pages, restarts the node in between, and compares.
 
-Needs Python 3.10 or later, the package iso-codes (apt-get install iso-codes) and the program:
+Needs Python 3.15 or later, the package iso-codes (apt-get install iso-codes) and the program:
 
     examples/iso-codes/iso_codes.py --kvstore target/release/kvstore
     examples/iso-codes/iso_codes.py --lines      # only prints the lines that `kvstore batch` takes

@@ -4,13 +4,10 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND_SECONDS_MAX = 900
 WAIT_SECONDS_MAX = 300
-
-T = TypeVar("T")
 
 
 class CommandError(Exception):
@@ -32,7 +29,7 @@ def expect_failure(command: str, message: str) -> None:
     assert message in output, f"{command} did not print {message!r}:\n{output}"
 
 
-def wait_until(what: str, probe: Callable[[], T]) -> T:
+def wait_until[T](what: str, probe: Callable[[], T]) -> T:
     """Returns the first true result of `probe`. Failed commands and connections count as false."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     last_error: Exception | None = None

@@ -23,7 +23,9 @@ def connect() -> tuple[Callable[..., Any], Callable[..., Any]]:
     """Returns the library's put and get."""
     client: Any
     if LIBRARY == "redis-py":
-        client = (redis.asyncio if IS_ASYNC else redis).Redis.from_url(f"redis://{ADDRESSES[0]}", decode_responses=True)
+        # Each caller needs a connection, and by default calls fail beyond 100 connections.
+        options: dict[str, Any] = {"decode_responses": True, "max_connections": sys.maxsize}
+        client = (redis.asyncio if IS_ASYNC else redis).Redis.from_url(f"redis://{ADDRESSES[0]}", **options)
         return client.set, client.get
 
     client = (AsyncClient if IS_ASYNC else Client)(ADDRESSES, pipeline=LIBRARY != "kvstore-unary")

@@ -112,7 +112,7 @@ class Cluster:
     def urls(self) -> str:
         return ",".join(member.url for member in self.members)
 
-    def etcdctl(self) -> "Etcdctl":
+    def etcdctl(self) -> Etcdctl:
         return Etcdctl(f"--endpoints={','.join(member.url for member in self.running())}")
 
     def kvstore(self, *arguments: str) -> list[str]:

@@ -16,7 +16,7 @@ CACHE = Path.home() / ".cache/kvstore-tools"
 
 COREDNS = "1.15.0"
 JETCD = "0.8.6"
-PATRONI = "4.1.5"
+PATRONI = "4.1.6"
 POSTGRESQL = "18.6"
 TRAEFIK = "3.7.1"
 # Patroni's database driver and the library under its etcd client.
@@ -110,7 +110,7 @@ def patroni(prefix: Path) -> Path:
 
     Only the downloads are cached, because PostgreSQL may run as a user who cannot read CACHE, and cannot be moved.
     """
-    conda(prefix, f"postgresql={POSTGRESQL}", "python=3.12", "pip")
+    conda(prefix, f"postgresql={POSTGRESQL}", "python=3.15", "pip")
     pip = ["-m", "pip", "install", "--quiet", "--root-user-action=ignore"]
     installer(prefix / "bin/python", *pip, f"patroni[etcd3]=={PATRONI}", *PATRONI_LIBRARIES)
     return prefix / "bin"

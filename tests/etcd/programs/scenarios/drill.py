@@ -35,7 +35,7 @@ class Contents:
     leases: dict[str, int]
 
     @staticmethod
-    def read(store: Etcdctl) -> "Contents":
+    def read(store: Etcdctl) -> Contents:
         response = store.json("get", "--prefix", "")
         keys = {b64decode(entry["key"]).decode(): entry for entry in response["kvs"]}
         ids = store("lease", "list").splitlines()[1:]
@@ -43,14 +43,14 @@ class Contents:
         require(any("lease" in entry for entry in keys.values()), "no key has a lease, although Kubernetes attaches events to leases")
         return Contents(response["header"]["revision"], keys, leases)
 
-    def expect_copy_of(self, source: "Contents") -> None:
+    def expect_copy_of(self, source: Contents) -> None:
         expect(self.keys.keys() ^ source.keys.keys(), set(), "the keys that only one store has")
         for key, entry in source.keys.items():
             expect(self.keys[key], entry, f"the key {key}")
         expect(self.leases, source.leases, "the leases")
         print(f"  {len(self.keys)} keys and {len(self.leases)} leases are identical", flush=True)
 
-    def expect_successor_of(self, earlier: "Contents") -> None:
+    def expect_successor_of(self, earlier: Contents) -> None:
         """Checks a store that is in use, where a key may differ only through a later write."""
         expect(earlier.keys.keys() - self.keys.keys(), set(), "the lost keys")
         for key, entry in earlier.keys.items():

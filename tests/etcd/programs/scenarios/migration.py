@@ -26,7 +26,7 @@ class WriteLoad:
         self.stopped = threading.Event()
         self.thread = threading.Thread(target=self.write)
 
-    def __enter__(self) -> "WriteLoad":
+    def __enter__(self) -> WriteLoad:
         self.thread.start()
         return self
 
