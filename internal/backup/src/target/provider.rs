@@ -202,8 +202,10 @@ impl ClientSettings {
                 Ok(Arc::new(builder.build()?))
             }
             "gs" => {
-                let mut builder =
-                    configure!(GoogleCloudStorageBuilder).with_bucket_name(&self.bucket);
+                // Batches use the JSON API, but `Fault` recognizes only the XML API's errors.
+                let mut builder = configure!(GoogleCloudStorageBuilder)
+                    .with_bucket_name(&self.bucket)
+                    .with_disable_bulk_delete(true);
                 if self.credentials() == Some(&[HOST_VARIABLE][..]) {
                     let host = &self.variables[HOST_VARIABLE];
                     let server = MetadataServer::new(host, options, self.retries.config())?;
