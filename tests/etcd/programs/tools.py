@@ -15,7 +15,7 @@ ROOT = HERE.parents[2]
 CACHE = Path.home() / ".cache/kvstore-tools"
 
 COREDNS = "1.15.0"
-JETCD = "0.8.6"
+JETCD = "0.8.7"
 PATRONI = "4.1.6"
 POSTGRESQL = "18.6"
 TRAEFIK = "3.7.1"
@@ -98,7 +98,7 @@ def jetcd() -> Path:
     """Returns a directory with the jar files of jetcd and its dependencies."""
 
     def install(prefix: Path) -> None:
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
         properties = [f"-Djetcd.version={JETCD}", f"-DoutputDirectory={prefix}"]
         installer("mvn", "--quiet", "--batch-mode", "--file", HERE / "jetcd/pom.xml", goal, *properties)
 
