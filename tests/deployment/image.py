@@ -52,9 +52,10 @@ def apply(instruction: str, arguments: str, root: Path, config: dict[str, Any], 
             shell(f"chroot {root} /bin/env PATH=/bin sh -c {shlex.quote(arguments)}")
         case "COPY", ["--from=builder", source, target] if binary and source.startswith("/build/"):
             copy(binary, root, target)
-            # Released binaries are static, but test builds need their libraries.
-            for library in re.findall(r"(/\S+) \(0x", shell(f"ldd {binary} || true")):
-                copy(Path(library), root, library)
+            # Released binaries are static, but test builds need their libraries. The image has no cache of the dynamic loader,
+            # so each library that is found by name goes into a default directory.
+            for name, path in re.findall(r"(?:(\S+) => )?(/\S+) \(0x", shell(f"ldd {binary} || true")):
+                copy(Path(path), root, f"/lib/{name}" if name else path)
         case "COPY", ["--from=builder", source, target]:
             copy(Path(source), root, target)
         case "ENV", variables:
