@@ -85,8 +85,7 @@ pub(super) struct InputOptions {
     /// With --from map, join this many levels of member names with / to form each key [default: 1]
     #[arg(long, value_name = "LEVELS", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAP_DEPTH_MAX)))]
     pub(super) depth: Option<u8>,
-    /// Text encoding, such as windows-1251 or shift_jis [default: UTF-8 or UTF-16; for CSV also
-    /// Windows-1252]
+    /// Text encoding, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
     /// Number format of CSV cells [default: point, unless a column is ambiguous]

@@ -1,16 +1,18 @@
-//! Detects the format and encoding of the input, and runs the reader for that format.
+//! Detects the format of the input, and runs the reader for that format.
+//!
+//! A legacy encoding is never guessed, because text in one of them is usually valid in the others too.
 
 use std::io::{self, BufRead as _, Read, Seek};
 
-use encoding_rs::{Encoding, WINDOWS_1252};
+use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use super::csv::{ExportedTable, Table};
-use super::event::{BadLine, Event, Sink};
+use super::event::{BadLine, Sink};
 use super::objects::Objects;
 use super::options::{Format, InputOptions};
 use super::{binary, entry, foreign, records};
-use crate::util::text::{self, DecodeError};
+use crate::util::text;
 
 /// Number of bytes at the start of the input that are searched for the format and the CSV header.
 const HEAD_BYTES: u64 = 1 << 20;
@@ -20,16 +22,15 @@ const BLANK_BYTES: &[u8] = b" \t\r\n\0\xEF\xBB\xBF\xFE\xFF";
 
 /// Everything that is needed to turn the input into events.
 pub(super) struct Source {
-    /// The command's options. [`Self::inspect`] fills in the detected format and encoding.
+    /// The command's options. [`Self::inspect`] fills in the detected format.
     pub(super) options: InputOptions,
     table: Option<Table>,
     exported_table: Option<ExportedTable>,
-    is_encoding_assumed: bool,
 }
 
 impl Source {
     pub(super) fn new(options: InputOptions) -> Self {
-        Self { options, table: None, exported_table: None, is_encoding_assumed: false }
+        Self { options, table: None, exported_table: None }
     }
 
     /// Detects what the options leave open, and rewinds `input`. Only native entries can be read
@@ -49,9 +50,6 @@ impl Source {
         }
 
         let is_csv = matches!(self.options.from, Some(Format::Csv | Format::KvstoreCsv));
-        if is_csv && self.options.encoding.is_none() && is_legacy(self.restart(input)?) {
-            (self.options.encoding, self.is_encoding_assumed) = (Some(WINDOWS_1252), true);
-        }
         if is_csv || self.options.encoding.is_some() {
             check_text(self.restart(input)?, self.options.encoding)?;
         }
@@ -69,11 +67,6 @@ impl Source {
 
     /// Reads `input` until its end, a syntax error, or an error from `sink`.
     pub(super) fn read(&self, input: &mut dyn Read, sink: &mut Sink<'_>) -> Result<(), BadLine> {
-        if self.is_encoding_assumed {
-            let warning = "the input is not UTF-8 and was read as Windows-1252; use --encoding if that is wrong";
-            sink(Event::Warning(warning.to_owned()))?;
-        }
-
         // Native entries are not inspected first.
         let mut start = Vec::new();
         Read::take(&mut *input, binary::SIGNATURE_BYTES)
@@ -157,22 +150,6 @@ fn is_commented_json(start: &[u8]) -> bool {
 
 fn unreadable(error: io::Error) -> BadLine {
     BadLine { line: 1, message: format!("cannot be read: {error}") }
-}
-
-/// True if the first non-ASCII character is not UTF-8. An invalid byte after valid UTF-8 characters
-/// indicates corruption instead, and decoding such a file as Windows-1252 would garble it.
-fn is_legacy(mut text: Text<'_>) -> bool {
-    loop {
-        let length = match text.fill_buf() {
-            Ok(ready) if ready.is_empty() || !ready.is_ascii() => return false,
-            Ok(ready) => ready.len(),
-            Err(error) => {
-                let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<DecodeError>());
-                return matches!(cause, Some(DecodeError::Byte(_) | DecodeError::Cut));
-            }
-        };
-        text.consume(length);
-    }
 }
 
 /// Checks that all of `text` can be decoded. The transcoder for `encoding` does not fail on invalid

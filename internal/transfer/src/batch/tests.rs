@@ -96,7 +96,7 @@ fn csv_is_read_as_spreadsheets_save_it() {
     ] {
         assert_reads_every_form("--key user/{id}", &text, &USERS);
         let legacy = encoding_rs::WINDOWS_1252.encode(&text).0;
-        assert!(assert_reads("--key user/{ID}", legacy, &USERS).contains("Windows-1252"));
+        assert_reads("--key user/{ID} --encoding windows-1252", legacy, &USERS);
     }
     assert_reads("--key user/{id} --numbers comma", with(";").replace('.', ","), &USERS);
     assert_reads("--key id --encoding windows-1251", b"id\n\xdf", &[r#"Я  {"id":"Я"}"#]);
@@ -236,6 +236,9 @@ fn problems_are_reported_with_their_lines() {
         ("--key id", b"id;a\n9,0072E+15;x", "in:2: the key column"),
         ("--key id", b"sku;a\n1;x", "has \"sku\", \"a\""),
         ("--key id", b"id\n\xc3\xa9\n\xe9x", "in:3: byte 0xE9"),
+        ("--key id", b"id\n\xc1\xee\xf0\xe8\xf1\n", "or use --encoding"),
+        ("--key id", b"id\nRen\xe9", "or use --encoding"),
+        ("--from kvstore-csv", b"key,name\na,\xc1\xee\xf0\xe8\xf1\n", "or use --encoding"),
         ("--key id --encoding utf-8", b"id\n\xe9x", "in:2: the text is not valid"),
         ("--key id", b"PK\x03\x04", "workbook"),
         ("--from consul", b"", "the input is empty"),
