@@ -1,6 +1,8 @@
 //! Tests the directories and backups of earlier releases that default settings do not write.
 //!
-//! `make_variants` in `tests/fixtures/make` created the fixtures.
+//! `make_variants` and `make_cluster_backups` in `tests/fixtures/make` created the fixtures.
+
+use std::path::Path;
 
 use super::released_data::{Node, contents, scanned, start_members, unpacked};
 use crate::harness::ports::free_port;
@@ -41,23 +43,46 @@ async fn unfinished_split_completes_with_all_documents() {
     }
 }
 
+/// Restores the backup target `target` into a new node, and compares that node with the file `scan`.
+async fn assert_restores(directory: &Path, target: &str, scan: &str, settings: &[String]) {
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Node::start(data.path(), free_port(), settings);
+    assert!(node.documents().await.is_empty());
+
+    let mut restore = program();
+    restore.args(["backup", "restore", target, "--endpoint", &node.url()]);
+    let ended = run(restore.current_dir(directory), b"");
+    assert_eq!(ended.code, 0, "{target}: {}", ended.err);
+
+    let expected = contents(scanned(&directory.join(scan)));
+    assert_eq!(contents(node.documents().await), expected, "{target}");
+}
+
 /// In `points`, the base backup predates the documents.
 #[tokio::test]
 async fn cluster_backup_and_restore_points_restore_intact() {
     for release in RELEASES {
+        println!("release {release}");
         let directory = unpacked(&format!("{release}-variants.tar.gz"));
-        let expected = contents(scanned(&directory.path().join("source.ndjson")));
-
         for target in ["full", "points"] {
-            let data = tempfile::tempdir().expect("a temporary directory");
-            let mut node = Node::start(data.path(), free_port(), &[]);
-            assert!(node.documents().await.is_empty());
+            assert_restores(directory.path(), target, "source.ndjson", &[]).await;
+        }
+    }
+}
 
-            let mut restore = program();
-            restore.args(["backup", "restore", target, "--endpoint", &node.url()]);
-            let ended = run(restore.current_dir(directory.path()), b"");
-            assert_eq!(ended.code, 0, "{release}: {}", ended.err);
-            assert_eq!(contents(node.documents().await), expected, "{release}: {target}");
+/// Covers cluster backups 2 (plain, without leases), 3 (plain), 5 (etcd mode) and 6 (resharded).
+#[tokio::test]
+async fn cluster_backups_of_every_kind_of_node_restore_intact() {
+    let all = ["plain", "etcd", "resharded"].as_slice();
+    for (release, targets) in [("1ecc62f", &all[..1]), ("103adcfc", all), ("f680c77a", all)] {
+        println!("release {release}");
+        let directory = unpacked(&format!("{release}-cluster-backups.tar.gz"));
+        for &target in targets {
+            let settings = [
+                format!("kvstore.etcd.enabled={}", target == "etcd"),
+                "kvstore.etcd.port=0".into(),
+            ];
+            assert_restores(directory.path(), target, &format!("{target}.ndjson"), &settings).await;
         }
     }
 }
