@@ -6,7 +6,7 @@
 //!
 //! The tests are in `tests/simulation`. This crate is internal and has no stable API.
 
-#![cfg(any(test, feature = "simulation"))]
+#![cfg(feature = "simulation")]
 #![allow(
     missing_docs,
     clippy::new_without_default,
