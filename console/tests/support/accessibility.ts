@@ -21,9 +21,17 @@ async function assertClean(
     const results = await (globalThis as unknown as { axe: typeof axe }).axe.run({
       resultTypes: ["violations"],
       preload: false,
+      elementRef: true,
     });
+    // A key that is shortened in the middle consists of two boxes. axe reads them as two words, and
+    // so reports a mismatch although the label is exactly the element's text.
+    const isExactLabel = (id: string, element: HTMLElement | undefined) =>
+      id === "label-content-name-mismatch" && element?.ariaLabel === (element?.textContent ?? "");
     return results.violations.flatMap(({ id, nodes }) =>
-      nodes.slice(0, 3).map(({ html, failureSummary }) => `${id}: ${html} ${failureSummary}`),
+      nodes
+        .filter(({ element }) => !isExactLabel(id, element))
+        .slice(0, 3)
+        .map(({ html, failureSummary }) => `${id}: ${html} ${failureSummary}`),
     );
   });
   assert.deepEqual(violations, [], `${where}, ${colorScheme}:\n${violations.join("\n")}`);
