@@ -78,10 +78,10 @@ async fn cluster_backups_of_every_kind_of_node_restore_intact() {
         println!("release {release}");
         let directory = unpacked(&format!("{release}-cluster-backups.tar.gz"));
         for &target in targets {
-            let settings = [
-                format!("kvstore.etcd.enabled={}", target == "etcd"),
-                "kvstore.etcd.port=0".into(),
-            ];
+            let settings = match target {
+                "etcd" => vec!["kvstore.etcd.enabled=true".into(), "kvstore.etcd.port=0".into()],
+                _ => Vec::new(),
+            };
             assert_restores(directory.path(), target, &format!("{target}.ndjson"), &settings).await;
         }
     }
