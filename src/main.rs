@@ -1,4 +1,6 @@
-//! The entry point of the `kvstore` binary. The command line is implemented in `kvstore::cli`.
+//! The entry point of the `kvstore` binary. The command line is implemented in `kvstore_internal_cli::cli`.
+
+mod build_stamp;
 
 use std::process::ExitCode;
 
@@ -9,7 +11,7 @@ fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     static_libc::use_own_name_lookup();
     allocator::fit_to_available_memory();
-    kvstore::cli::run()
+    kvstore_internal_cli::cli::run()
 }
 
 /// Configures mimalloc.
@@ -35,7 +37,8 @@ mod allocator {
     /// a concurrent free can stop all delayed purges until some thread exits (libmimalloc-sys 0.1.49).
     /// `scripts/small-node` checks the effect.
     pub(super) fn fit_to_available_memory() {
-        if kvstore::config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES) {
+        if kvstore_internal_config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES)
+        {
             // SAFETY: the function is not thread-safe, but no other thread is running yet.
             unsafe { mi_option_set_default(PURGE_DELAY, 0) };
         }

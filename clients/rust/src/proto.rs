@@ -1,4 +1,7 @@
 //! The generated protobuf messages and gRPC stubs, for use with [`raw::Client`](crate::raw::Client).
+//!
+//! Messages gain fields and enums gain values in later releases, so end a message literal with
+//! `..Default::default()`, and give a `match` a wildcard arm.
 
 #[doc(hidden)]
 pub mod codec;
@@ -30,26 +33,5 @@ mod generated {
         include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.rs"));
         #[cfg(feature = "server")]
         include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.serde.rs"));
-    }
-}
-
-/// The messages and stubs that the client sends and receives. They are the types above, except where
-/// `proto/` has a field that a released type cannot gain.
-#[allow(
-    unused,
-    unreachable_pub,
-    clippy::all,
-    clippy::pedantic,
-    clippy::allow_attributes_without_reason,
-    rustdoc::redundant_explicit_links,
-    reason = "generated code"
-)]
-pub(crate) mod working {
-    pub mod v1 {
-        include!(concat!(env!("OUT_DIR"), "/working/kvstore.v1.rs"));
-    }
-
-    pub mod admin {
-        include!(concat!(env!("OUT_DIR"), "/working/kvstore.admin.v1.rs"));
     }
 }

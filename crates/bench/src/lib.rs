@@ -40,9 +40,9 @@ mod wire;
 mod worker;
 mod workload;
 
-use kvstore_config as config;
-use kvstore_core::types;
-use kvstore_net::net;
+use kvstore_internal_config as config;
+use kvstore_internal_core::types;
+use kvstore_internal_net::net;
 
 use std::io::Write;
 use std::sync::Arc;

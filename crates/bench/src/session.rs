@@ -218,8 +218,8 @@ mod tests {
     use super::super::schedule::Schedule;
     use super::super::workload::KnownKeys;
     use super::*;
-    use kvstore_net::proto::v1::session_request::Operation;
-    use kvstore_net::proto::v1::{
+    use kvstore_internal_net::proto::v1::session_request::Operation;
+    use kvstore_internal_net::proto::v1::{
         GetResponse, PutResponse, SessionRequest, SessionResponse, get_response, session_response,
     };
 

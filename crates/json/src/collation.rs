@@ -1,9 +1,6 @@
 //! The ways in which strings can compare.
 
-use crate::{Field, FieldTest, MembershipTest};
-
 /// How strings compare. It applies to string values at any depth, but never to member names.
-/// `Case` is its name in release 0.5.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Collation {
@@ -28,22 +25,3 @@ impl Collation {
         }
     }
 }
-
-macro_rules! released_names {
-    ($($name:ty),*) => {$(
-        impl $name {
-            /// The name of [`Self::collation`] in release 0.5.0.
-            pub fn case(&self) -> Collation {
-                self.collation()
-            }
-
-            /// The name of [`Self::with_collation`] in release 0.5.0.
-            #[must_use]
-            pub fn with_case(self, case: Collation) -> Self {
-                self.with_collation(case)
-            }
-        }
-    )*};
-}
-
-released_names!(Field, FieldTest, MembershipTest);

@@ -52,7 +52,7 @@ mod syntax;
 mod time;
 mod tree;
 
-pub use collation::{Collation, Collation as Case};
+pub use collation::Collation;
 pub use error::{Cause, ParseError, PatchError};
 pub use field::Field;
 pub use field_test::{FieldTest, Test};

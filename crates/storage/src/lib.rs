@@ -12,7 +12,6 @@
 //! The `testing` feature adds helpers for other crates' tests: the simulated file system, an engine
 //! whose syncs block or fail, and the fuzz targets. Released binaries do not enable it.
 
-mod compat;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -370,7 +370,7 @@ impl Handler<'_> {
 
         if schedule.is_some() {
             let change = UpdateClusterSettingsRequest { backups: schedule, ..Default::default() };
-            crate::settings::change(self.admin.cluster(), change).await?;
+            self.admin.cluster().change_settings(change).await?;
             self.record_restore_step("schedule", "the backup schedule of a backup was restored");
         }
 

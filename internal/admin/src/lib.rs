@@ -15,14 +15,11 @@
 //! * `observe`: alarms and metrics collected from all nodes.
 //! * `overview`: the status of this node, and the lists of nodes and shards.
 //! * `pending_split`: the countdown, recommendation, postponement and prediction of a resharding.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 
 mod backups;
 mod certificates;
-pub mod compat;
 mod continuous_backup;
 mod disk_reads;
 mod etcd_events;

@@ -23,8 +23,8 @@ use super::middleware::trace::{TRACE_PARENT, TRACE_STATE};
 use super::rest::Rest;
 use super::rest::console;
 use super::rest::sse::LAST_EVENT_ID;
-use crate::compat::lock_ttl;
 use crate::config;
+use crate::lock_ttl;
 use crate::proto::OPENAPI;
 
 /// How long a browser may cache a preflight response.

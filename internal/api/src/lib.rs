@@ -20,8 +20,6 @@
 //! Both transports read the deadline from `grpc-timeout` and cap it at
 //! `kvstore.limits.deadline-max`. hyper drops a handler when its client disconnects. This is safe,
 //! because a proposed write is owned by its shard.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(
     missing_docs,
@@ -33,7 +31,6 @@ mod activity;
 pub mod admin;
 pub mod call;
 mod client_certificate;
-mod compat;
 mod decompress;
 mod elements;
 pub mod etcd;
@@ -45,6 +42,7 @@ pub mod grpc;
 mod http;
 pub mod json_syntax;
 pub mod kv;
+mod lock_ttl;
 pub mod memory;
 pub mod middleware;
 pub mod operations;
@@ -65,14 +63,12 @@ use std::time::Duration;
 use futures::{Stream, StreamExt as _};
 use kvstore_internal_backup as backup;
 use kvstore_internal_config as config;
-use kvstore_internal_core::operations::Rpc;
 use kvstore_internal_core::{access, cluster, command, error, telemetry, ticket, types};
 use kvstore_internal_db::{budget, injected_bugs, node, raft, router, shard, state_machine, tasks};
 use kvstore_internal_net::{net, proto};
 use kvstore_storage::{storage, util};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::admin::capabilities::version_too_low;
 pub use self::admin::certificates::certificate_id;
 pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
 pub use self::admin::member::Member;
@@ -138,8 +134,6 @@ pub impl NodeContext {
 }
 
 /// The operations of the public API. Cheap to clone; clones share everything.
-///
-/// This is the working type behind the released `kvstore::api::Api`.
 #[derive(Clone)]
 pub struct Api(Arc<Inner>);
 
@@ -159,7 +153,7 @@ struct Inner {
     limits: RequestLimits,
     etcd_mode: OnceLock<etcd_mode::EtcdMode>,
     metrics: Arc<Metrics>,
-    slow: SlowList<Rpc>,
+    slow: SlowList,
     activity: activity::ActivitySampler,
     activity_collector: OnceLock<kv::activity::ActivityCollector>,
     node: NodeContext,

@@ -3,7 +3,6 @@
 pub use kvstore_internal_backup::prelude::*;
 
 pub use crate::NodeContextExt;
-pub use crate::admin::capabilities::ClusterAdminCapabilitiesExt;
 pub use crate::admin::member::MemberExt;
 pub use crate::middleware::admission::InFlightAdmissionExt;
 pub use crate::middleware::auth::AuthLayerExt;

@@ -32,8 +32,6 @@
 //! The admin services and the server use the node side, and the command line uses the rest.
 //! Those crates are unoptimized, and an `async fn` is compiled in the crate that awaits it. Functions
 //! that process every row are therefore synchronous, or return boxed futures.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 #![allow(

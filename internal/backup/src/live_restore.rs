@@ -308,11 +308,9 @@ impl LiveRestore {
     ) -> Result<(), BackupError> {
         let key = write.key().to_owned();
         let result = match write {
-            Write::Put(put) => {
-                client.put(put.into_released()).await.map(|_| report.lock().keys += 1)
-            }
+            Write::Put(put) => client.put(put).await.map(|_| report.lock().keys += 1),
             Write::Delete(delete) => {
-                client.delete(delete.into_released()).await.map(|_| report.lock().deleted += 1)
+                client.delete(delete).await.map(|_| report.lock().deleted += 1)
             }
         };
         self.progress.advance(1);

@@ -1,6 +1,4 @@
 //! What the commands of kvstore share: options, errors and output formats.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(
     missing_docs,

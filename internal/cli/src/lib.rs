@@ -1,6 +1,4 @@
 //! The command line of kvstore.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 pub mod cli;
 

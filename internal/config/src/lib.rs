@@ -13,8 +13,6 @@
 //!
 //! Loading is synchronous, and runs before anything else starts. The caller passes in the
 //! environment and the working directory, so that tests need no global state.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore-config` crate instead.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -22,7 +20,6 @@ use std::path::PathBuf;
 
 mod cgroups;
 mod check;
-mod compat;
 mod decode;
 mod environment;
 mod etcd;
@@ -69,7 +66,6 @@ pub use settings::{
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
 
-pub use crate::compat::loaded::{LoadedConfig, load};
 use layers::{Item, Layers, Target, row};
 use memory::DerivedSetting;
 

@@ -1,7 +1,5 @@
 //! The connections of a node: its listeners with TLS and worker threads, and its outgoing HTTP
 //! requests for JWT keys and trace export. `kvstore-internal-peers` has the connections to peers.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(
     missing_docs,

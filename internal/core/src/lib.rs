@@ -2,13 +2,10 @@
 //! access control and telemetry. This crate depends on neither Raft nor gRPC.
 //!
 //! The crate is internal. Applications use these modules through the `kvstore` crate.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore-core` crate instead.
 
 pub mod access;
 pub mod cluster;
 pub mod command;
-pub mod compat;
 pub mod error;
 #[doc(hidden)]
 pub mod operations;

@@ -193,47 +193,15 @@ impl Rpc {
     }
 }
 
-macro_rules! define_released_ops {
-    ($($op:ident)*) => {
-        /// An operation of release 0.3.0: the label `op`. Later operations are not added, because
-        /// programs may match this enum exhaustively.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Op {
-            $(#[doc = concat!("The `", stringify!($op), "` RPC.")] $op,)*
-        }
-
-        impl Op {
-            /// All variants, in discriminant order.
-            pub const ALL: [Self; 20] = [$(Self::$op,)*];
-
-            /// The value of the label.
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$op => Rpc::$op.label(),)* }
-            }
-        }
-
-        impl From<Op> for Rpc {
-            fn from(op: Op) -> Self {
-                match op { $(Op::$op => Self::$op,)* }
-            }
-        }
-    };
-}
-
-define_released_ops! {
-    Put Get Delete BatchPut BatchGet Range Scan Stats Txn Watch Poll DeleteRange Patch Touch Count
-    GrantLease RenewLeases RevokeLease GetLease ListLeases
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn released_operations_keep_their_labels_and_classes() {
+    fn operations_keep_their_labels_and_classes() {
         let labels = |class| {
-            let ops = Op::ALL.into_iter().filter(|op| Rpc::from(*op).class() == class);
-            ops.map(Op::as_str).collect::<Vec<_>>().join(" ")
+            let first = Rpc::ALL.iter().filter(|rpc| rpc.class() == class);
+            first.map(|rpc| rpc.label()).collect::<Vec<_>>().join(" ")
         };
 
         assert_eq!(

@@ -1,6 +1,4 @@
 //! The database of kvstore: the state machine, Raft replicas, shards and the router.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(
     missing_docs,
@@ -15,7 +13,6 @@
 )]
 
 pub mod budget;
-pub mod compat;
 pub mod injected_bugs;
 pub mod node;
 pub mod prelude;

@@ -3,8 +3,6 @@
 //! A target is a module's path by default, but users select log levels and search logs by released
 //! names. For example, these macros log `kvstore_internal_db::raft` as `kvstore::raft`, and
 //! `kvstore_internal_peers::link` as `kvstore_peers::link`. The target is computed at compile time.
-//!
-//! This crate is internal and has no stable API. Use the `tracing` crate instead.
 
 #[doc(hidden)]
 pub use tracing;

@@ -1,6 +1,4 @@
 //! The monitoring of a node: alarms, Prometheus metrics, shard health and the actuator endpoints.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 

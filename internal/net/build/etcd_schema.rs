@@ -48,7 +48,7 @@ fn describe(field: &FieldDescriptor, id: &dyn Fn(&MessageDescriptor) -> String) 
         Kind::Bool => "Bool".to_owned(),
         Kind::Int64 => "Int64".to_owned(),
         Kind::Uint64 => "Uint64".to_owned(),
-        // The released `Kind` cannot grow. An enum without names has the same JSON form, a number.
+        // An enum without names has the same JSON form, a number.
         Kind::Uint32 => "Enum(&[])".to_owned(),
         Kind::Enum(values) if values.values().zip(0..).all(|(it, index)| it.number() == index) => {
             let names: Vec<_> = values.values().map(|value| value.name().to_owned()).collect();

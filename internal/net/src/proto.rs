@@ -1,8 +1,5 @@
 //! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST routes, and their
 //! descriptors.
-//!
-//! [`v1`], [`admin`], [`raft`] and [`etcd`] are the working modules, which have everything in `proto/`.
-//! They share their unchanged types with the released modules in [`crate::compat::proto`].
 
 #[doc(hidden)]
 pub mod etcd_schema;
@@ -14,10 +11,9 @@ pub mod routes;
 #[path = "../../../clients/rust/src/proto/unary.rs"]
 pub(crate) mod unary;
 
-#[doc(hidden)]
-pub use kvstore_client::proto::codec;
+pub use kvstore_client::proto::{admin, codec, v1};
 
-pub use self::working::{admin, etcd, raft, v1};
+pub use self::generated::{etcd, otlp, raft};
 
 #[allow(
     missing_docs,
@@ -29,37 +25,36 @@ pub use self::working::{admin, etcd, raft, v1};
     clippy::unwrap_used,
     reason = "generated code"
 )]
-mod working {
-    pub mod v1 {
-        include!(concat!(env!("OUT_DIR"), "/working/kvstore.v1.rs"));
-        include!(concat!(env!("OUT_DIR"), "/working/kvstore.v1.serde.rs"));
-    }
-    pub mod admin {
-        include!(concat!(env!("OUT_DIR"), "/working/kvstore.admin.v1.rs"));
-        include!(concat!(env!("OUT_DIR"), "/working/kvstore.admin.v1.serde.rs"));
-    }
+mod generated {
+    /// The protocol between nodes.
     pub mod raft {
-        include!(concat!(env!("OUT_DIR"), "/working/kvstore.raft.v1.rs"));
+        include!(concat!(env!("OUT_DIR"), "/kvstore.raft.v1.rs"));
     }
-    pub mod etcd {
-        pub use crate::compat::proto::etcd::{DESCRIPTORS, mvccpb, v3electionpb, v3lockpb};
-        pub mod etcdserverpb {
-            include!(concat!(env!("OUT_DIR"), "/working/etcdserverpb.rs"));
-        }
-    }
-}
 
-/// The subset of OTLP needed to export traces.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    clippy::all,
-    clippy::pedantic,
-    clippy::allow_attributes_without_reason,
-    reason = "generated code"
-)]
-pub mod otlp {
-    include!(concat!(env!("OUT_DIR"), "/opentelemetry.proto.collector.trace.v1.rs"));
+    /// The etcd v3 API, which a cluster in etcd mode serves.
+    pub mod etcd {
+        pub mod etcdserverpb {
+            include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+        }
+        pub mod mvccpb {
+            include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
+        }
+        pub mod v3electionpb {
+            include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
+        }
+        pub mod v3lockpb {
+            include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+        }
+
+        /// The encoded descriptors of these packages, for gRPC reflection.
+        pub const DESCRIPTORS: &[u8] =
+            include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
+    }
+
+    /// The subset of OTLP needed to export traces.
+    pub mod otlp {
+        include!(concat!(env!("OUT_DIR"), "/opentelemetry.proto.collector.trace.v1.rs"));
+    }
 }
 
 /// The encoded descriptors of all public proto files and their imports, for gRPC reflection.

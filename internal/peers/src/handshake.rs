@@ -36,7 +36,7 @@
 //!
 //! 1. `kvstore peer 2 caller` or `kvstore peer 2 callee`, with 3 instead of 2 over TLS.
 //! 2. From the hello: version, node, incarnation, to, nonce, cluster, number of members, the
-//!    members, shards (with etcd mode, see `compat::hello`), revision.
+//!    members, shards (with etcd mode, see `handshake/hello.rs`), revision.
 //! 3. The challenge's nonce and, over TLS, the channel binding key.
 //! 4. For the callee only, from the welcome: node, incarnation, cluster, number of members,
 //!    each member's name and incarnation, token, age, revision.
@@ -44,6 +44,7 @@
 //! Strings and bytes are encoded with `put_slice` (length-prefixed), and numbers as varints.
 
 mod etcd_mode;
+mod hello;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -57,7 +58,6 @@ use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{
     ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
 };
-use crate::compat;
 use crate::proto::raft::{Challenge, Hello, Member, Proof, Welcome};
 use crate::util::coding::{put_slice, put_varint};
 
@@ -118,7 +118,7 @@ impl Secret {
         for member in &hello.members {
             put_slice(&mut said, member.as_bytes());
         }
-        put_varint(&mut said, compat::hello::shards_and_mode(hello).into());
+        put_varint(&mut said, self::hello::shards_and_mode(hello).into());
         put_varint(&mut said, hello.revision);
         put_slice(&mut said, &challenge.nonce);
         if let Some(channel) = &self.channel {
@@ -227,7 +227,7 @@ impl ClientHandshake {
     }
 
     pub(super) fn hello(&self) -> Hello {
-        compat::hello::outgoing(self.hello.clone())
+        self::hello::outgoing(self.hello.clone())
     }
 
     /// Computes the client's proof for `challenge`.
@@ -321,7 +321,7 @@ pub(super) enum Claim {
 impl ServerHandshake {
     /// Validates the client's hello. `is_secured` is true if it arrived over TLS.
     pub(super) fn new(hello: Hello, is_secured: bool) -> Result<Self, PeerRejection> {
-        let hello = compat::hello::incoming(hello);
+        let hello = self::hello::incoming(hello);
         let malformed = || PeerRejection::malformed("the hello");
         let version = if is_secured { SECURED } else { PLAIN };
         if hello.version != version || hello.nonce.len() != RANDOM_BYTES {

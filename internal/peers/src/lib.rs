@@ -47,13 +47,10 @@
 //!
 //! Every later change to the member list is also persisted first, and then passed to
 //! [`LocalPeer::set_formed`] and [`LocalPeer::set_addresses`].
-//!
-//! This crate is internal and has no stable API. Use the `kvstore-peers` crate instead.
 
 mod admit;
 mod batch;
 mod bootstrap;
-mod compat;
 mod crash_detector;
 mod crash_hints;
 mod dial;

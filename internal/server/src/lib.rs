@@ -1,11 +1,8 @@
 //! The process of a node: opens its data directory, joins its cluster, starts its components, and
 //! shuts them down.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 
-mod compat;
 pub mod server;
 #[cfg(test)]
 #[path = "../../../tests/harness/ports.rs"]

@@ -3,8 +3,6 @@
 //!
 //! Unlike the other commands, these are optimized in the `release` profile. Their entry points
 //! return boxed futures, because an `async fn` is compiled in the crate that awaits it.
-//!
-//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvstore::net::Client;
-use kvstore::proto::v1::{PutRequest, put_request};
-use kvstore::util::time::{Clock as _, SystemClock};
+use kvstore_internal_net::net::Client;
+use kvstore_internal_net::proto::v1::{PutRequest, put_request};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 
 use crate::WAIT_TIMEOUT;
 use crate::backup::under_load::until_done;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::net::Client;
-use kvstore::proto::admin::ListShardsRequest;
-use kvstore::util::time::{Clock as _, SystemClock};
+use kvstore_internal_net::net::Client;
+use kvstore_internal_net::proto::admin::ListShardsRequest;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;

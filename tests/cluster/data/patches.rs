@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use kvstore::proto::v1::kv_service_client::KvServiceClient;
-use kvstore::proto::v1::{Consistency, GetRequest, PatchRequest, get_response, patch_request};
+use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_internal_net::proto::v1::{
+    Consistency, GetRequest, PatchRequest, get_response, patch_request,
+};
 use serde_json::{Map, Value, json};
 
 use crate::WAIT_TIMEOUT;
@@ -39,6 +41,7 @@ async fn concurrent_patches_of_large_documents_leave_all_replicas_equal() {
             request_id: Some(number.to_string()),
             create: true,
             if_version: None,
+            ..Default::default()
         };
         let client = &clients[number % clients.len()];
         let response = answered(async || client.clone().patch(request.clone()).await).await;

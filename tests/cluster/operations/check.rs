@@ -5,13 +5,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvstore::proto::admin::{GetCheckRequest, StartCheckRequest};
-use kvstore::proto::v1::kv_service_client::KvServiceClient;
-use kvstore::proto::v1::{Consistency, GetRequest, PutRequest, put_request};
-use kvstore::storage::lsm::{LsmEnvironment, LsmOptions};
-use kvstore::storage::sled::{SledEnvironment, SledOptions};
-use kvstore::storage::{Direction, Durability, Environment, KeyRange, StorageEngine, WriteBatch};
-use kvstore::util::fs::RealFileSystem;
+use kvstore_internal_net::proto::admin::{GetCheckRequest, StartCheckRequest};
+use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_internal_net::proto::v1::{Consistency, GetRequest, PutRequest, put_request};
+use kvstore_storage::storage::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::storage::sled::{SledEnvironment, SledOptions};
+use kvstore_storage::storage::{
+    Direction, Durability, Environment, KeyRange, StorageEngine, WriteBatch,
+};
+use kvstore_storage::util::fs::RealFileSystem;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;

@@ -12,8 +12,10 @@ use std::fmt::Write as _;
 use std::io;
 use std::time::Duration;
 
-use kvstore::proto::v1::kv_service_client::KvServiceClient;
-use kvstore::proto::v1::{DeleteRequest, GetRequest, PutRequest, get_response, put_request};
+use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_internal_net::proto::v1::{
+    DeleteRequest, GetRequest, PutRequest, get_response, put_request,
+};
 use linz::{Action, Answer, Outcome, Value, Version};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
@@ -152,7 +154,7 @@ async fn send(
             Ok(Answer::Stored(Version(stored.into_inner().version)))
         }
         Action::Delete { .. } => {
-            let delete = DeleteRequest { key, if_version, request_id };
+            let delete = DeleteRequest { key, if_version, request_id, ..Default::default() };
             let deleted = connection.delete(within(deadline, delete)).await?;
             Ok(Answer::Deleted(deleted.into_inner().deleted))
         }

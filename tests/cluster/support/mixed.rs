@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
-use kvstore::cluster::Feature;
-use kvstore::net::{Client, Failure};
-use kvstore::proto::v1::{
+use kvstore_internal_core::cluster::Capability;
+use kvstore_internal_net::net::{Client, Failure};
+use kvstore_internal_net::proto::v1::{
     BatchPutRequest, Consistency, DeleteRangeRequest, GetLeaseRequest, GetRingRequest,
     GrantLeaseRequest, PatchRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest,
     TxnRequest, TxnResponse, item, patch_request,
@@ -205,7 +205,7 @@ impl MixedLoad {
         self.expiring.borrow_mut().extend(expiring.entries.into_keys());
 
         let ring = until_ok(async || client.get_ring(GetRingRequest {}).await).await;
-        if ring.cluster_version >= Feature::Leases.since() {
+        if ring.cluster_version >= Capability::Leases.since() {
             Box::pin(join(self.patch(client, number), self.lease(client, number))).await;
         }
 
@@ -229,6 +229,7 @@ impl MixedLoad {
                 request_id: Some(format!("{name}-{round}")),
                 create: true,
                 if_version: None,
+                ..Default::default()
             };
             until_ok(async || client.patch(request.clone()).await).await;
         }

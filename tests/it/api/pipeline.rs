@@ -110,7 +110,8 @@ async fn large_values_and_other_methods_are_declined_without_a_trace_in_the_metr
     assert_eq!(outcomes[..2], [Outcome::Declined(true), Outcome::Declined(true)]);
     assert!(outcomes[2..].iter().all(|it| response::<GetResponse>(it).key == "small"));
 
-    let stats = client.stats(kvstore::proto::v1::StatsRequest {}).await.expect("statistics");
+    let stats =
+        client.stats(kvstore_internal_net::proto::v1::StatsRequest {}).await.expect("statistics");
     assert_eq!(stats.into_inner().operations["get"].to_string(), "254");
     assert_eq!(metric(&node, "kvstore_pipelined_calls_total").await.to_string(), "256");
 }

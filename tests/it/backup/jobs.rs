@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use kvstore::proto::admin::{
+use kvstore_internal_net::proto::admin::{
     BeginRestoreRequest, ListBackupsRequest, ListBackupsResponse, StartBackupRequest,
     StartBackupResponse,
 };
-use kvstore::util::time::{Clock as _, SystemClock};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tonic::{Code, Status};
 
 use crate::support::cli::kvstore;

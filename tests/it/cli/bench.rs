@@ -2,7 +2,7 @@
 //! detects wrong responses.
 
 use clap::Parser;
-use kvstore::bench::{self, Error};
+use kvstore_bench::{self as bench, Error};
 
 use crate::harness::ports::free_address;
 use crate::harness::program;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kvstore::raft::log::{LogOptions, LogStore};
-use kvstore::raft::message::{Envelope, Reply, Request};
-use kvstore::raft::types::{
+use kvstore_internal_db::raft::log::{LogOptions, LogStore};
+use kvstore_internal_db::raft::message::{Envelope, Reply, Request};
+use kvstore_internal_db::raft::types::{
     AppendReply, AppendRequest, Entry, GroupId, LeaderId, LogId, Membership, NodeName, Payload,
     TransferRequest, Vote, VoteReply, VoteRequest,
 };

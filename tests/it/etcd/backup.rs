@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use kvstore::proto::admin::loaded_row::Value as LoadedValue;
-use kvstore::proto::admin::maintenance_service_client::MaintenanceServiceClient;
-use kvstore::proto::admin::{
+use kvstore_internal_net::proto::admin::loaded_row::Value as LoadedValue;
+use kvstore_internal_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use kvstore_internal_net::proto::admin::{
     BeginRestoreRequest, EndMigrationRequest, LoadEtcdRowsRequest, LoadRowsRequest, LoadedEtcdRow,
     LoadedRow, VerifyMigrationRequest,
 };
-use kvstore::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore::proto::etcd::etcdserverpb::{
+use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_internal_net::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
 };
-use kvstore::proto::etcd::mvccpb::KeyValue;
-use kvstore::util::time::{Clock as _, SystemClock};
+use kvstore_internal_net::proto::etcd::mvccpb::KeyValue;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use serde_json::Value;
 use tonic::Code;
 

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore::net::tls::{connect_secured, provider};
-use kvstore::net::{Endpoint, KeepAlive, open_over};
-use kvstore::proto::etcd::etcdserverpb::auth_client::AuthClient;
-use kvstore::proto::etcd::etcdserverpb::kv_client::KvClient;
-use kvstore::proto::etcd::etcdserverpb::request_op::Request::{
+use kvstore_internal_net::net::tls::{connect_secured, provider};
+use kvstore_internal_net::net::{Endpoint, KeepAlive, open_over};
+use kvstore_internal_net::proto::etcd::etcdserverpb::auth_client::AuthClient;
+use kvstore_internal_net::proto::etcd::etcdserverpb::kv_client::KvClient;
+use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::{
     RequestPut, RequestRange, RequestTxn,
 };
-use kvstore::proto::etcd::etcdserverpb::{
+use kvstore_internal_net::proto::etcd::etcdserverpb::{
     AuthStatusRequest, AuthenticateRequest, CompactionRequest, DeleteRangeRequest, PutRequest,
     TxnRequest,
 };

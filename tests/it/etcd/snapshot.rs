@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use etcd_snapshot::{KeyValue, Snapshot};
-use kvstore::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
-use kvstore::proto::etcd::etcdserverpb::{
+use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_internal_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
+use kvstore_internal_net::proto::etcd::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
-use kvstore_internal_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvstore_internal_net::proto::etcd::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Code, Status, Streaming};
 

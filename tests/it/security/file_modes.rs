@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use kvstore::util::fs::visit_usage;
+use kvstore_storage::util::fs::visit_usage;
 
 use crate::support::cli::{Ended, program, run};
 use crate::support::process::Program;

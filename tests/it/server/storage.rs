@@ -1,6 +1,8 @@
 //! Runs the same storage scenarios on every engine, through the public API.
 
-use kvstore::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest};
+use kvstore_internal_db::node::Downtime;
+use kvstore_internal_net::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest};
+use kvstore_internal_server::server::restore_node;
 use tonic::Code;
 
 use crate::support::node::{TestNode, eventually, get, put, reason, text};
@@ -48,6 +50,7 @@ async fn if_version_decides_between_writers() {
             key: "k".to_owned(),
             if_version: Some(version),
             request_id: None,
+            ..Default::default()
         };
         assert_eq!(
             client.delete(delete(version + 1)).await.expect_err("another").code(),
@@ -97,6 +100,7 @@ async fn repeats_are_applied_once(engine: &str) {
             key: "k".to_owned(),
             if_version: None,
             request_id: Some("id-1".to_owned()),
+            ..Default::default()
         };
         let other = client.delete(delete).await.expect_err("another kind of write");
         assert_eq!(reason(&other), "INVALID_REQUEST_ID", "round {round}");
@@ -215,7 +219,7 @@ async fn a_backup_can_be_verified_and_restored_and_damage_is_found() {
 }
 
 async fn backs_up_and_restores(engine: &str) {
-    use kvstore::proto::admin::CreateBackupRequest;
+    use kvstore_internal_net::proto::admin::CreateBackupRequest;
     let place = tempfile::tempdir().expect("a temporary directory");
     let backups = format!("kvstore.backup.dir={}", place.path().join("backups").display());
     let node = TestNode::with(&[engine, &backups]).await;
@@ -240,25 +244,25 @@ async fn backs_up_and_restores(engine: &str) {
     assert_eq!(taken.code(), Code::FailedPrecondition);
 
     let path = std::path::PathBuf::from(made.path);
-    kvstore::backup::verify(&path).expect("whole");
+    kvstore_internal_backup::verify(&path).expect("whole");
     let fresh = tempfile::tempdir().expect("a temporary directory");
     let mut loaded = crate::support::node::load(&fresh, &[engine.to_owned()]);
-    loaded.config.storage.data_dir = fresh.path().join("restored");
-    let data = &loaded.config.storage.data_dir;
+    loaded.base.storage.data_dir = fresh.path().join("restored");
+    let data = &loaded.base.storage.data_dir;
     std::fs::create_dir_all(data.join("lost+found")).expect("as on a new volume");
-    kvstore::server::restore(&path, &loaded.config).expect("restored");
+    restore_node(&path, &loaded, Downtime::Counted).expect("restored");
     // Simulate a kill just before the restore's last step: all shards and the `recovery` marker
     // directory exist, but the identity files do not.
     for identity in ["identity.json", "identity.json.copy"] {
         std::fs::remove_file(data.join(identity)).expect("it was written");
     }
     std::fs::create_dir(data.join("recovery")).expect("the mark was removed");
-    kvstore::server::restore(&path, &loaded.config).expect("the restore starts over");
+    restore_node(&path, &loaded, Downtime::Counted).expect("the restore starts over");
     assert!(
-        kvstore::server::restore(&path, &loaded.config).is_err(),
+        restore_node(&path, &loaded, Downtime::Counted).is_err(),
         "the directory is not empty now"
     );
-    let server = kvstore::server::Server::start(&loaded, std::sync::Arc::default())
+    let server = kvstore_internal_server::server::Server::start(&loaded, std::sync::Arc::default())
         .await
         .expect("it starts");
     let url = format!("http://{}/api/v1/kv/k/7", server.http_address);
@@ -273,7 +277,7 @@ async fn backs_up_and_restores(engine: &str) {
     let mut content = std::fs::read(&victim).expect("readable");
     content[10] ^= 1;
     std::fs::write(&victim, content).expect("writable");
-    let error = kvstore::backup::verify(&path).expect_err("damaged").to_string();
+    let error = kvstore_internal_backup::verify(&path).expect_err("damaged").to_string();
     assert!(error.contains(&*victim.to_string_lossy()), "{error} names {}", victim.display());
 }
 
@@ -287,7 +291,7 @@ async fn a_damaged_backup_is_refused_with_nothing_written() {
 /// Corrupts a backup in several ways, and checks that each restore is rejected. `file` names a file
 /// that every shard's directory has.
 async fn refuses_damage(engine: &str, file: &str) {
-    use kvstore::proto::admin::CreateBackupRequest;
+    use kvstore_internal_net::proto::admin::CreateBackupRequest;
     let place = tempfile::tempdir().expect("a temporary directory");
     let backups = format!("kvstore.backup.dir={}", place.path().join("backups").display());
     let shards = "kvstore.hash-ring.shards=2";
@@ -301,10 +305,10 @@ async fn refuses_damage(engine: &str, file: &str) {
     let path = std::path::PathBuf::from(made.expect("made").into_inner().path);
     let fresh = tempfile::tempdir().expect("a temporary directory");
     let mut loaded = crate::support::node::load(&fresh, &[engine.to_owned(), shards.to_owned()]);
-    loaded.config.storage.data_dir = fresh.path().join("restored");
-    let target = loaded.config.storage.data_dir.clone();
+    loaded.base.storage.data_dir = fresh.path().join("restored");
+    let target = loaded.base.storage.data_dir.clone();
     let refuse = |what: &str| {
-        let error = kvstore::server::restore(&path, &loaded.config).expect_err(what).to_string();
+        let error = restore_node(&path, &loaded, Downtime::Counted).expect_err(what).to_string();
         assert!(error.contains(&*path.to_string_lossy()), "{what}: {error}");
         assert!(!target.exists(), "{what}: something was written");
     };
@@ -338,17 +342,17 @@ async fn refuses_damage(engine: &str, file: &str) {
     refuse("a path that leaves the backup");
     std::fs::write(&manifest, text).expect("writable");
 
-    let configured = loaded.config.storage.engine;
-    loaded.config.storage.engine = kvstore::config::Engine::Memory;
-    let error = kvstore::server::restore(&path, &loaded.config).expect_err("another engine");
+    let configured = loaded.base.storage.engine;
+    loaded.base.storage.engine = kvstore_internal_config::Engine::Memory;
+    let error = restore_node(&path, &loaded, Downtime::Counted).expect_err("another engine");
     let word = configured.as_str();
     assert!(error.to_string().contains(word) && !target.exists(), "{error}");
-    loaded.config.storage.engine = configured;
-    loaded.config.hash_ring.shards += 1;
-    let error = kvstore::server::restore(&path, &loaded.config).expect_err("other shards");
+    loaded.base.storage.engine = configured;
+    loaded.base.hash_ring.shards += 1;
+    let error = restore_node(&path, &loaded, Downtime::Counted).expect_err("other shards");
     assert!(error.to_string().contains("shards") && !target.exists(), "{error}");
-    loaded.config.hash_ring.shards -= 1;
-    kvstore::server::restore(&path, &loaded.config).expect("it is whole");
+    loaded.base.hash_ring.shards -= 1;
+    restore_node(&path, &loaded, Downtime::Counted).expect("it is whole");
 }
 
 fn walk(path: &std::path::Path) -> Vec<std::path::PathBuf> {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvstore::config::{self, LoadedConfig, Sources};
-use kvstore::proto::admin::admin_service_client::AdminServiceClient;
-use kvstore::proto::v1::kv_service_client::KvServiceClient;
-use kvstore::proto::v1::{GetRequest, PutRequest, get_response, put_request};
-use kvstore::server::Server;
-use kvstore::telemetry::Metrics;
+use kvstore_internal_config::{self as config, NodeSettings, Sources};
+use kvstore_internal_core::telemetry::Metrics;
+use kvstore_internal_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_internal_net::proto::v1::{GetRequest, PutRequest, get_response, put_request};
+use kvstore_internal_server::server::Server;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
@@ -21,15 +21,15 @@ pub(crate) struct TestNode {
     settings: Vec<String>,
 }
 
-pub(crate) fn load(directory: &TempDir, settings: &[String]) -> LoadedConfig {
+pub(crate) fn load(directory: &TempDir, settings: &[String]) -> NodeSettings {
     let set = ["server.port=0", "kvstore.grpc.port=0", "logging.file.name="].map(str::to_owned);
     let sources = Sources {
         working_dir: directory.path().to_owned(),
         set: set.into_iter().chain(settings.iter().cloned()).collect(),
         ..Sources::default()
     };
-    let mut loaded = config::load(&sources).expect("the settings of the test are legal");
-    loaded.config.storage.data_dir = directory.path().join("data");
+    let mut loaded = config::load_settings(&sources).expect("the settings of the test are legal");
+    loaded.base.storage.data_dir = directory.path().join("data");
     loaded
 }
 

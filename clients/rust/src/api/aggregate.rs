@@ -4,7 +4,7 @@ use super::field::AnyTest;
 use super::query::selection;
 use super::request::{Call, awaitable, options};
 use super::{AggregateGroup, Client, QueryPlan, QueryTest, Result};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Counts the selected documents, and totals the parts at up to eight JSON Pointers. Returns

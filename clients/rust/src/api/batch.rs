@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 
 use super::request::{Call, awaitable, encode, options};
 use super::{Client, Entry, Result};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Stores many documents atomically, and returns their number. If a key is repeated, its last
@@ -59,7 +59,7 @@ impl BatchPut {
     }
 
     async fn send(self) -> Result<u32> {
-        Ok(self.call.client()?.send_batch_put(self.message).await?.count)
+        Ok(self.call.client()?.batch_put(self.message).await?.count)
     }
 }
 

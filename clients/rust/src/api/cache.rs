@@ -401,7 +401,7 @@ mod tests {
 
     use super::*;
     use crate::api::change::ChangeQueue;
-    use crate::proto::working::v1::{Event, EventKind, Item, WatchResponse};
+    use crate::proto::v1::{Event, EventKind, Item, WatchResponse};
 
     #[tokio::test]
     async fn reset_replaces_the_state_only_when_the_new_state_is_complete() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::{Entry, Error, Result};
-use crate::proto::working::v1::{EventKind, WatchResponse};
+use crate::proto::v1::{EventKind, WatchResponse};
 
 /// An event of [`Client::watch`](crate::Client::watch).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -123,8 +123,8 @@ impl ChangeQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::working::v1::EventKind::{Expired, Put};
-    use crate::proto::working::v1::{Event, Item};
+    use crate::proto::v1::EventKind::{Expired, Put};
+    use crate::proto::v1::{Event, Item};
 
     /// Returns the token of each change that the message yields.
     fn tokens(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::request::{Call, TIMEOUT_MAX};
 use super::{Error, Result};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 use crate::raw;
 
 /// A client of one cluster. Clones are cheap and share their connections.

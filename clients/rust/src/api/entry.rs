@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use super::{Error, Result, projection};
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::item::Content;
+use crate::proto::v1 as pb;
+use crate::proto::v1::item::Content;
 
 /// A key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]

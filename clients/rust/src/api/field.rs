@@ -4,9 +4,9 @@ use serde::Serialize;
 
 use super::Result;
 use super::request::encode;
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::field_test::Test;
-use crate::proto::working::v1::membership_test::Test as Membership;
+use crate::proto::v1 as pb;
+use crate::proto::v1::field_test::Test;
+use crate::proto::v1::membership_test::Test as Membership;
 
 /// A part of a document.
 ///

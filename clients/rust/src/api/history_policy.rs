@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::request::{Call, awaitable, seconds};
 use super::{Client, Error, HistoryPolicy, Result};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Starts to keep the past versions of the keys with this prefix, or changes the limits, and waits
@@ -48,7 +48,7 @@ impl Client {
     /// Deletes all versions of a key except the newest, and returns their number. From cluster
     /// version 7, a deleted key loses its entire history. Needs the admin permission.
     pub async fn purge_history(&self, key: impl Into<String>) -> Result<u32> {
-        let request = crate::proto::v1::PurgeHistoryRequest { key: key.into() };
+        let request = pb::PurgeHistoryRequest { key: key.into(), ..Default::default() };
         Ok(self.raw.purge_history(request).await?.purged)
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::request::{Call, awaitable};
 use super::{Client, Error, Index, Result};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Creates an index on one to four fields, and waits for its build.

@@ -6,7 +6,7 @@ use futures::TryStreamExt as _;
 
 use super::request::{Call, awaitable, options};
 use super::{Client, KeyVersion, Result, ResultStream};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Reads the versions of a key, newest first. Fails unless a [policy](Self::enable_history)

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use super::{Error, HistoryOperation, Result};
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::key_version::Content;
+use crate::proto::v1 as pb;
+use crate::proto::v1::key_version::Content;
 
 /// One change of a key, and the value that it left.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::request::{Call, awaitable, encode, options, seconds};
 use super::{Client, Entry, Result};
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::put_request::Content;
+use crate::proto::v1 as pb;
+use crate::proto::v1::put_request::Content;
 
 impl Client {
     /// Reads a key. Returns `None` if the key does not exist.
@@ -120,7 +120,7 @@ impl Put {
     }
 
     async fn send(self) -> Result<u64> {
-        Ok(self.call.client()?.send_put(self.message).await?.version)
+        Ok(self.call.client()?.put(self.message).await?.version)
     }
 }
 
@@ -138,7 +138,7 @@ impl Delete {
     options!(if_version, comment, request_id, timeout);
 
     async fn send(self) -> Result<bool> {
-        Ok(self.call.client()?.send_delete(self.message).await?.deleted)
+        Ok(self.call.client()?.delete(self.message).await?.deleted)
     }
 }
 

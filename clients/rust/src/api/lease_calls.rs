@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::request::{Call, awaitable, options, seconds};
 use super::{Client, Result, ResultStream};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Creates a lease and returns its id. Unlike [`Self::lease`], this does not renew the lease.

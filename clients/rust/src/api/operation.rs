@@ -7,11 +7,11 @@ use serde::Serialize;
 
 use super::request::{ArgumentError, encode, options, seconds, unchanged_version};
 use super::{Entry, FieldTest, Result};
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::condition::Test;
-use crate::proto::working::v1::operation::Kind;
-use crate::proto::working::v1::patch_operation::Patch;
-use crate::proto::working::v1::put_operation::Content;
+use crate::proto::v1 as pb;
+use crate::proto::v1::condition::Test;
+use crate::proto::v1::operation::Kind;
+use crate::proto::v1::patch_operation::Patch;
+use crate::proto::v1::put_operation::Content;
 
 /// A condition of [`Client::txn`](crate::Client::txn).
 #[derive(Debug, Clone)]

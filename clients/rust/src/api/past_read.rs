@@ -8,7 +8,7 @@ use super::key_history::unix_ms;
 use super::range::page_limit;
 use super::request::{Call, awaitable, options};
 use super::{Client, Entry, Result, ResultStream};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Reads a key as it was at `time`, and returns `None` if the key did not exist then. Fails

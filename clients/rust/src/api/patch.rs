@@ -4,8 +4,8 @@ use serde::Serialize;
 
 use super::request::{Call, awaitable, encode, options};
 use super::{Client, Result};
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::patch_request::Patch as Format;
+use crate::proto::v1 as pb;
+use crate::proto::v1::patch_request::Patch as Format;
 
 impl Client {
     /// Applies a JSON Merge Patch (RFC 7396) atomically, and returns the key's new version.
@@ -62,6 +62,6 @@ impl Patch {
     options!(create, if_version, comment, request_id, timeout);
 
     async fn send(self) -> Result<u64> {
-        Ok(self.call.client()?.send_patch(self.message).await?.version)
+        Ok(self.call.client()?.patch(self.message).await?.version)
     }
 }

@@ -4,7 +4,7 @@ use super::field::AnyTest;
 use super::range::page_limit;
 use super::request::{Call, awaitable, options};
 use super::{Client, Entry, Error, QueryTest, Result, ResultStream};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Like [`Self::range`], but can also order by fields and test membership. Needs cluster

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::request::{Call, awaitable, options};
 use super::{Client, Entry, Result, ResultStream};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 use crate::raw;
 
 /// The server's default page size. A larger limit is not sent as the page size, because it could
@@ -248,7 +248,7 @@ impl DeleteRange {
         let client = self.call.client()?;
         Ok(client
             .with_deadline(Instant::now() + client.timeout())
-            .send_delete_range(self.message)
+            .delete_range(self.message)
             .await?)
     }
 }

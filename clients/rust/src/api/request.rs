@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::finite::Finite;
 use super::{Entry, Error, Result};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 use crate::raw;
 
 /// Timeouts are capped at ten years, so that `Duration::MAX` does not overflow a deadline.

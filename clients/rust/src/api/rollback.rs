@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use super::key_history::unix_ms;
 use super::request::{Call, awaitable, options, seconds};
 use super::{Client, Error, Result, RollbackPlan};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 impl Client {
     /// Writes the value of `to_version` again, and returns the key's new version, or 0 if

@@ -11,8 +11,7 @@ use super::builders::{BatchGet, BatchPut, Delete, Get, Patch, Put, Touch};
 use super::request::awaitable;
 use super::{Client, Entry, Error, ErrorKind, Result};
 use crate::proto::v1::session_request::Operation;
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::session_response::Result as Response;
+use crate::proto::v1::session_response::Result as Response;
 use crate::raw;
 
 impl Client {
@@ -72,9 +71,8 @@ impl Session {
     /// The request uses the session's connection, credential and headers, regardless of which client
     /// created the builder.
     pub async fn send<R: SessionRequest>(&self, request: R) -> Result<Pending<R::Output>> {
-        let comment = request.history_comment();
         let (operation, timeout) = request.encode()?;
-        let response = self.0.send(to_working(operation, comment), timeout).await?;
+        let response = self.0.send(operation, timeout).await?;
         Ok(Pending(Box::pin(async move { R::decode(response.await.map_err(Error::from)) })))
     }
 
@@ -111,48 +109,19 @@ mod sealed {
     pub trait Sealed: IntoFuture + 'static {
         fn encode(self) -> Result<(Operation, std::time::Duration)>;
         fn decode(response: Result<Response>) -> Self::Output;
-
-        /// Returns the comment, which the released `Operation` of `encode` cannot carry.
-        fn history_comment(&self) -> Option<String> {
-            None
-        }
     }
 }
 
-fn to_working(operation: Operation, comment: Option<String>) -> pb::session_request::Operation {
-    use pb::session_request::Operation as Working;
-
-    match operation {
-        Operation::Get(get) => Working::Get(get),
-        Operation::Touch(touch) => Working::Touch(touch),
-        Operation::BatchGet(batch) => Working::BatchGet(batch),
-        Operation::Put(put) => Working::Put(pb::PutRequest { comment, ..put.into() }),
-        Operation::Patch(patch) => Working::Patch(pb::PatchRequest { comment, ..patch.into() }),
-        Operation::Delete(delete) => {
-            Working::Delete(pb::DeleteRequest { comment, ..delete.into() })
-        }
-        Operation::BatchPut(batch) => {
-            Working::BatchPut(pb::BatchPutRequest { comment, ..batch.into() })
-        }
-        _ => unreachable!("no other builder implements SessionRequest"),
-    }
-}
-
-/// Implements [`SessionRequest`] for a builder, given the match arms that convert its response. A
-/// message with a comment also names its conversion to the released type.
+/// Implements [`SessionRequest`] for a builder, given the match arms that convert its response.
 macro_rules! session_request {
-    ($builder:ident $(, $convert:ident, $comment:ident)?: $($response:pat $(if $guard:expr)? => $output:expr),+) => {
+    ($builder:ident: $($response:pat $(if $guard:expr)? => $output:expr),+) => {
         impl SessionRequest for $builder {}
 
         impl Sealed for $builder {
             fn encode(self) -> Result<(Operation, std::time::Duration)> {
-                let operation = Operation::$builder(self.message$(.$convert())?);
+                let operation = Operation::$builder(self.message);
                 Ok((operation, self.call.client()?.timeout()))
             }
-
-            $(fn history_comment(&self) -> Option<String> {
-                self.message.$comment.clone()
-            })?
 
             fn decode(response: Result<Response>) -> Self::Output {
                 match response {
@@ -169,11 +138,11 @@ session_request!(Get:
     Ok(Response::Get(get)) => Some(Entry::from_get(get)),
     Err(error) if error.kind() == ErrorKind::KeyNotFound => None
 );
-session_request!(Put, into_released, comment: Ok(Response::Put(put)) => put.version);
-session_request!(Delete, into_released, comment: Ok(Response::Delete(delete)) => delete.deleted);
+session_request!(Put: Ok(Response::Put(put)) => put.version);
+session_request!(Delete: Ok(Response::Delete(delete)) => delete.deleted);
 session_request!(Touch: Ok(Response::Touch(touch)) => touch.version);
-session_request!(Patch, into_released, comment: Ok(Response::Patch(patch)) => patch.version);
-session_request!(BatchPut, into_released, comment: Ok(Response::BatchPut(batch)) => batch.count);
+session_request!(Patch: Ok(Response::Patch(patch)) => patch.version);
+session_request!(BatchPut: Ok(Response::BatchPut(batch)) => batch.count);
 session_request!(BatchGet:
     Ok(Response::BatchGet(batch)) => batch.items.into_iter().map(Entry).collect()
 );

@@ -17,7 +17,7 @@ use tonic::Code;
 
 use super::operation::PutOp;
 use super::{Client, Condition, Entry, Error, Op, Result};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 
 /// The maximum delay after the first conflict. It doubles up to [`DELAY_MAX`].
 const DELAY_FIRST: Duration = Duration::from_millis(5);

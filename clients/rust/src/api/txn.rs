@@ -2,8 +2,8 @@
 
 use super::request::{Call, awaitable, options};
 use super::{Client, Condition, Entry, Error, Op, Result};
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::operation_result::Kind;
+use crate::proto::v1 as pb;
+use crate::proto::v1::operation_result::Kind;
 
 impl Client {
     /// Checks conditions and executes operations atomically, on keys in any shards.
@@ -59,7 +59,7 @@ impl Txn {
     options!(comment, request_id, timeout);
 
     async fn send(self) -> Result<TxnResult> {
-        let response = self.call.client()?.send_txn(self.message).await?;
+        let response = self.call.client()?.txn(self.message).await?;
         Ok(TxnResult {
             succeeded: response.succeeded,
             failed_conditions: response.failed_conditions.iter().map(|&i| i as usize).collect(),

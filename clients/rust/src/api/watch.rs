@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::change::ChangeQueue;
 use super::request::{Call, awaitable, options};
 use super::{Change, Client, Result, ResultStream};
-use crate::proto::working::v1 as pb;
+use crate::proto::v1 as pb;
 use crate::raw;
 
 impl Client {

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, Stream, admin};
-use crate::proto::working::admin::{ReadBackupRequest, ReadBackupResponse};
+use crate::proto::admin::{ReadBackupRequest, ReadBackupResponse};
 
 /// A backup file that is read sequentially.
 pub struct BackupFile<'a> {

@@ -10,14 +10,11 @@ use tokio::time::{Instant, sleep};
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
-use crate::proto::working::v1::DeleteRangeRequest;
+use crate::proto::v1::DeleteRangeRequest;
 
 impl Client {
     /// Deletes the keys in a range. Returns the total count that the nodes reported.
-    pub(crate) async fn send_delete_range(
-        &self,
-        request: DeleteRangeRequest,
-    ) -> Result<u64, Failure> {
+    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<u64, Failure> {
         let policy = CallPolicy::part().with_comment(request.comment.as_deref());
         let (mut deleted, mut waits, mut unknown) = (0, Backoff::default(), None);
         loop {

@@ -3,9 +3,7 @@
 use super::call::CallPolicy;
 use super::pipeline::pipelined;
 use super::{Client, Failure, kv, request_id};
-use crate::proto::working::v1::{
-    CountRequest, PatchRequest, PatchResponse, TouchRequest, TouchResponse,
-};
+use crate::proto::v1::{CountRequest, PatchRequest, PatchResponse, TouchRequest, TouchResponse};
 
 impl Client {
     /// Sets or removes a key's TTL. Adds a `request_id` if there is none.
@@ -16,10 +14,7 @@ impl Client {
     }
 
     /// Changes part of a document. Adds a `request_id` if there is none.
-    pub(crate) async fn send_patch(
-        &self,
-        mut request: PatchRequest,
-    ) -> Result<PatchResponse, Failure> {
+    pub async fn patch(&self, mut request: PatchRequest) -> Result<PatchResponse, Failure> {
         let policy = CallPolicy::hedged_write(self.timeout)
             .needs_version_3(true)
             .with_comment(request.comment.as_deref());

@@ -7,10 +7,9 @@ use tonic::Code;
 use super::query::{POLL_INTERVAL_FIRST, POLL_INTERVAL_MAX, failed_precondition};
 use super::version::{KEY_HISTORY_VERSION, PAST_READS_VERSION, versioned_calls};
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, request_id};
-use crate::proto::v1;
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::history_service_client::HistoryServiceClient;
-use crate::proto::working::v1::past_state_service_client::PastStateServiceClient;
+use crate::proto::v1 as pb;
+use crate::proto::v1::history_service_client::HistoryServiceClient;
+use crate::proto::v1::past_state_service_client::PastStateServiceClient;
 
 impl Client {
     versioned_calls! {
@@ -71,9 +70,13 @@ impl Client {
     /// Deletes the past versions of a key. `purged` may be too low after a retry.
     pub fn purge_history(
         &self,
-        request: v1::PurgeHistoryRequest,
-    ) -> BoxFuture<'_, Result<v1::PurgeHistoryResponse, Failure>> {
-        Box::pin(async move { Ok(self.purge_history_v6(request.into()).await?.into_released()) })
+        request: pb::PurgeHistoryRequest,
+    ) -> BoxFuture<'_, Result<pb::PurgeHistoryResponse, Failure>> {
+        if request.prefix.is_none() {
+            self.purge_history_v6(request)
+        } else {
+            self.purge_history_v7(request)
+        }
     }
 
     /// Deletes the past versions of all keys with `prefix`, page by page, and returns their number.

@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::call::CallPolicy;
 use super::{Client, Failure, kv, request_id};
-use crate::proto::working::v1::{
+use crate::proto::v1::{
     GetLeaseRequest, GetLeaseResponse, GrantLeaseRequest, GrantLeaseResponse, ListLeasesRequest,
     ListLeasesResponse, RenewLeasesRequest, RenewLeasesResponse, RevokeLeaseRequest,
     RevokeLeaseResponse,

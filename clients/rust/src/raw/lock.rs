@@ -16,7 +16,7 @@ use tonic::Code;
 
 use super::lease::{CLEANUP_TIMEOUT, LEASE_NOT_FOUND, RevokeOnDrop};
 use super::{Client, Failure, Lease, Watch, request_id};
-use crate::proto::working::v1::{
+use crate::proto::v1::{
     Condition, DeleteRequest, EventKind, GetRingRequest, Item, PutRequest, RevokeLeaseRequest,
     WatchRequest, condition, put_request,
 };
@@ -222,7 +222,7 @@ impl Client {
             request_id: Some(request_id()),
             ..PutRequest::default()
         };
-        match self.with_failover(|| self.send_put(request.clone())).await {
+        match self.with_failover(|| self.put(request.clone())).await {
             Err(failure) if failure.reason == "VERSION_MISMATCH" => Ok(None),
             response => Ok(Some(response?.version)),
         }
@@ -292,7 +292,7 @@ impl Lock {
             request_id: Some(request_id()),
             comment: None,
         };
-        let deleted = client.with_failover(|| client.send_delete(request.clone())).await;
+        let deleted = client.with_failover(|| client.delete(request.clone())).await;
 
         self.lease.client = client.with_deadline(deadline.max(Instant::now() + CLEANUP_TIMEOUT));
         match (deleted, self.lease.revoke().await) {

@@ -19,7 +19,6 @@ mod backup;
 mod bandwidth;
 pub(crate) mod call;
 mod channel;
-mod compat;
 mod config;
 mod delete_range;
 mod documents;
@@ -81,15 +80,15 @@ pub(crate) use self::stream::Stream;
 pub use self::watch::Watch;
 #[doc(hidden)]
 pub use crate::endpoint::connect;
-use crate::proto::working;
-use crate::proto::working::admin::ReadBackupRequest;
-use crate::proto::working::admin::admin_service_client::AdminServiceClient;
-use crate::proto::working::admin::etcd_admin_service_client::EtcdAdminServiceClient;
-use crate::proto::working::admin::history_backup_service_client::HistoryBackupServiceClient;
-use crate::proto::working::admin::maintenance_service_client::MaintenanceServiceClient;
-use crate::proto::working::admin::security_service_client::SecurityServiceClient;
-use crate::proto::working::v1::kv_service_client::KvServiceClient;
-use crate::proto::working::v1::{
+use crate::proto;
+use crate::proto::admin::ReadBackupRequest;
+use crate::proto::admin::admin_service_client::AdminServiceClient;
+use crate::proto::admin::etcd_admin_service_client::EtcdAdminServiceClient;
+use crate::proto::admin::history_backup_service_client::HistoryBackupServiceClient;
+use crate::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use crate::proto::admin::security_service_client::SecurityServiceClient;
+use crate::proto::v1::kv_service_client::KvServiceClient;
+use crate::proto::v1::{
     BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
     DeleteResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ScanRequest, TxnRequest, TxnResponse, WatchRequest,
@@ -142,7 +141,7 @@ struct Shared {
     closed: CancellationToken,
 }
 
-/// Defines the client methods for unary RPCs whose messages are in the given module of [`working`].
+/// Defines the client methods for unary RPCs whose messages are in the given module of [`proto`].
 macro_rules! unary {
     (in $module:ident; $($(#[$doc:meta])* $name:ident: $service:ident($request:ident) -> $response:ident, $policy:ident;)+) => {
         $(
@@ -150,8 +149,8 @@ macro_rules! unary {
             #[inline]
             pub fn $name(
                 &self,
-                request: working::$module::$request,
-            ) -> BoxFuture<'_, Result<working::$module::$response, Failure>> {
+                request: proto::$module::$request,
+            ) -> BoxFuture<'_, Result<proto::$module::$response, Failure>> {
                 // `inline` defers the compilation to the crates that use the RPC, and boxing keeps it to
                 // one copy in each.
                 Box::pin(async move {
@@ -168,7 +167,7 @@ macro_rules! unary {
 
 impl Client {
     /// Stores one value. Adds a `request_id` if there is none.
-    pub(crate) async fn send_put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
+    pub async fn put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
         let policy = CallPolicy::hedged_write(self.timeout)
             .needs_version_3(request.keep_ttl || request.lease.is_some())
             .needs_version(if request.if_exists { version::IF_EXISTS_VERSION } else { 0 })
@@ -187,10 +186,7 @@ impl Client {
     }
 
     /// Removes one key. Adds a `request_id` if there is none.
-    pub(crate) async fn send_delete(
-        &self,
-        mut request: DeleteRequest,
-    ) -> Result<DeleteResponse, Failure> {
+    pub async fn delete(&self, mut request: DeleteRequest) -> Result<DeleteResponse, Failure> {
         let policy =
             CallPolicy::hedged_write(self.timeout).with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
@@ -198,7 +194,7 @@ impl Client {
     }
 
     /// Executes a transaction. Adds a `request_id` if there is none.
-    pub(crate) async fn send_txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
+    pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
         let policy = CallPolicy::hedged_write(self.timeout)
             .needs_version_3(version::txn_needs_version_3(&request))
             .with_comment(request.comment.as_deref());
@@ -212,7 +208,7 @@ impl Client {
     }
 
     /// Stores many values. Adds a `request_id` if there is none.
-    pub(crate) async fn send_batch_put(
+    pub async fn batch_put(
         &self,
         mut request: BatchPutRequest,
     ) -> Result<BatchPutResponse, Failure> {
@@ -305,6 +301,10 @@ impl Client {
         list_nodes: admin(ListNodesRequest) -> ListNodesResponse, read;
         /// Returns the shards of the cluster.
         list_shards: admin(ListShardsRequest) -> ListShardsResponse, read;
+        /// Returns the slowest calls of the responding node. Not retried.
+        list_slow: admin(ListSlowRequest) -> ListSlowResponse, once;
+        /// Returns the cluster-wide settings.
+        get_cluster_settings: admin(GetClusterSettingsRequest) -> GetClusterSettingsResponse, read;
         /// Returns the configuration of the responding node.
         get_config: admin(GetConfigRequest) -> GetConfigResponse, read;
         /// Adds a node to the cluster.
@@ -359,6 +359,8 @@ impl Client {
         load_rows: admin(LoadRowsRequest) -> LoadRowsResponse, slow_write;
         /// Loads request ids from a backup. Idempotent.
         load_request_ids: admin(LoadRequestIdsRequest) -> LoadRequestIdsResponse, slow_write;
+        /// Restores the users and the backup schedule. Idempotent.
+        restore_metadata: admin(RestoreMetadataRequest) -> RestoreMetadataResponse, slow_write;
         /// Reopens the cluster after a restore. Idempotent.
         end_restore: admin(EndRestoreRequest) -> EndRestoreResponse, slow_write;
         /// Creates a local backup on the node. Has no deadline.

@@ -15,9 +15,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use super::{Channel, Client, RESPONSE_BYTES_MAX, Shared};
-use crate::proto::working::v1::pipeline_service_client::PipelineServiceClient;
-use crate::proto::working::v1::pipelined_result::Outcome;
-use crate::proto::working::v1::{PipelineRequest, PipelinedCall};
+use crate::proto::v1::pipeline_service_client::PipelineServiceClient;
+use crate::proto::v1::pipelined_result::Outcome;
+use crate::proto::v1::{PipelineRequest, PipelinedCall};
 
 /// The response header with which a node offers pipelining.
 const OFFER_HEADER: &str = "kvstore-pipeline";

@@ -10,10 +10,10 @@ use super::call::CallPolicy;
 use super::failure::Origin;
 use super::version::MULTI_TENANCY_VERSION;
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX};
-use crate::proto::working::v1::aggregation_service_client::AggregationServiceClient;
-use crate::proto::working::v1::membership_test::Test;
-use crate::proto::working::v1::query_service_client::QueryServiceClient;
-use crate::proto::working::v1::{
+use crate::proto::v1::aggregation_service_client::AggregationServiceClient;
+use crate::proto::v1::membership_test::Test;
+use crate::proto::v1::query_service_client::QueryServiceClient;
+use crate::proto::v1::{
     AggregateRequest, AggregateResponse, CreateIndexRequest, CreateIndexResponse, DropIndexRequest,
     DropIndexResponse, Index, ListIndexesRequest, ListIndexesResponse, QueryRequest, QueryResponse,
 };

@@ -8,7 +8,7 @@ use tonic::metadata::AsciiMetadataValue;
 use xxhash_rust::xxh64::xxh64;
 
 use super::peer::Peer;
-use crate::proto::working::v1::{GetRingResponse, KeyGroups, RingShard};
+use crate::proto::v1::{GetRingResponse, KeyGroups, RingShard};
 
 /// The maximum number of nodes that calls are routed to. Further nodes are reached by forwarding.
 const MEMBERS_MAX: usize = 64;

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::query::failed_precondition;
 use super::{Client, Failure};
-use crate::proto::working::v1::{PlanRollbackRequest, RollbackRequest, RollbackStep};
+use crate::proto::v1::{PlanRollbackRequest, RollbackRequest, RollbackStep};
 
 /// The maximum number of keys in a plan, which is held in memory.
 const KEYS_MAX: usize = 100_000;

@@ -1,6 +1,6 @@
 //! Determines the key by which a request is routed, and the replicas that may receive it.
 
-use crate::proto::working::v1::{
+use crate::proto::v1::{
     AggregateRequest, BatchGetRequest, BatchPutRequest, Consistency, CountRequest,
     DeleteRangeRequest, DeleteRequest, GetRequest, PatchRequest, PutRequest, QueryRequest,
     RangeRequest, TouchRequest, TxnRequest,

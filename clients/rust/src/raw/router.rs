@@ -19,7 +19,7 @@ use super::peer::Peer;
 use super::ring::Ring;
 use super::route::{Replicas, Route};
 use crate::Endpoint;
-use crate::proto::working::v1::GetRingRequest;
+use crate::proto::v1::GetRingRequest;
 
 /// Carries the client's ring epoch in requests, and the node's epoch in responses if it differs.
 pub(super) const EPOCH_HEADER: &str = "kvstore-epoch";

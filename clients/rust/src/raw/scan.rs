@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, Stream, kv};
-use crate::proto::working::v1::{Consistency, ScanRequest, ScanResponse};
+use crate::proto::v1::{Consistency, ScanRequest, ScanResponse};
 
 /// The longest wait for an item of a filtered scan, which is silent while no document matches.
 /// HTTP/2 pings detect a frozen node much earlier.

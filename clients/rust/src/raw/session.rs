@@ -19,9 +19,9 @@ use super::call::{CallPolicy, Target};
 use super::version::{IF_EXISTS_VERSION, KEY_HISTORY_VERSION};
 use super::{Client, Failure, Stream, kv};
 use crate::Endpoint;
-use crate::proto::working::v1::session_request::Operation;
-use crate::proto::working::v1::session_response::Result as Response;
-use crate::proto::working::v1::{SessionRequest, SessionResponse};
+use crate::proto::v1::session_request::Operation;
+use crate::proto::v1::session_response::Result as Response;
+use crate::proto::v1::{SessionRequest, SessionResponse};
 use crate::tls::CallerSecurity;
 
 /// An open session. Dropping it half-closes the stream, so outstanding responses still arrive.

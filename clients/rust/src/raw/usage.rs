@@ -2,8 +2,8 @@
 
 use super::version::{MULTI_TENANCY_VERSION, versioned_calls};
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX};
-use crate::proto::working::v1 as pb;
-use crate::proto::working::v1::usage_service_client::UsageServiceClient;
+use crate::proto::v1 as pb;
+use crate::proto::v1::usage_service_client::UsageServiceClient;
 
 impl Client {
     versioned_calls! {

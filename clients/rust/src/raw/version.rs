@@ -10,9 +10,9 @@ use tonic::Code;
 
 use super::failure::Origin;
 use super::{Client, Failure};
-use crate::proto::working::v1::condition::Test;
-use crate::proto::working::v1::operation::Kind;
-use crate::proto::working::v1::{GetRingRequest, TxnRequest};
+use crate::proto::v1::condition::Test;
+use crate::proto::v1::operation::Kind;
+use crate::proto::v1::{GetRingRequest, TxnRequest};
 
 /// How long the check is repeated, because a new cluster briefly reports a lower version.
 const STARTUP_WAIT: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, Stream, kv};
-use crate::proto::working::v1::{WatchRequest, WatchResponse};
+use crate::proto::v1::{WatchRequest, WatchResponse};
 
 /// Time without messages after which a stream is considered broken. Nodes send a heartbeat every 4
 /// seconds.

@@ -3,9 +3,11 @@
 use prost::Message as _;
 
 use super::*;
-use kvstore_net::proto::admin::{EchoRequest, EchoResponse, EchoStreamRequest, EchoStreamResponse};
-use kvstore_net::proto::v1::session_request::Operation;
-use kvstore_net::proto::v1::{
+use kvstore_internal_net::proto::admin::{
+    EchoRequest, EchoResponse, EchoStreamRequest, EchoStreamResponse,
+};
+use kvstore_internal_net::proto::v1::session_request::Operation;
+use kvstore_internal_net::proto::v1::{
     self, BatchPutRequest, GetRequest, GetResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, SessionRequest, SessionResponse, get_response, put_request, session_response,
 };

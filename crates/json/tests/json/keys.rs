@@ -1,7 +1,7 @@
 //! Tests field expressions, case-insensitive tests, and the keys that indexes store for them.
 
 use kvstore_json::{
-    Case, DEPTH_MAX, Field, FieldTest, MembershipTest, Pointer, SORT_KEY_BYTES_MAX,
+    Collation, DEPTH_MAX, Field, FieldTest, MembershipTest, Pointer, SORT_KEY_BYTES_MAX,
     SORT_KEY_OVERFLOW, Test, is_exact_sort_key, sort_key_len,
 };
 
@@ -111,7 +111,7 @@ fn tests_and_keys_fold_alike() {
         (r#"{"A":1}"#, r#"{"a":1}"#, false),
     ] {
         for field in FIELDS.map(field) {
-            let case = field.case();
+            let case = field.collation();
             let equal = FieldTest::new(pointer(""), Test::Equal, right).expect("valid");
             let contains = MembershipTest::contains(pointer(""), right).expect("valid");
             let one_of = MembershipTest::one_of(pointer(""), &format!(" [{right}, 1, 1.0]"));
@@ -121,11 +121,11 @@ fn tests_and_keys_fold_alike() {
             let results = [
                 contains.operand_keys(&field) == [hashed_key(&field, left)],
                 one_of.operand_keys(&field).contains(&hashed_key(&field, left)),
-                equal.with_case(case).matches(part(left)),
-                contains.with_case(case).matches(part(&format!("[1,{left}]"))),
-                one_of.with_case(case).matches(part(left)),
+                equal.with_collation(case).matches(part(left)),
+                contains.with_collation(case).matches(part(&format!("[1,{left}]"))),
+                one_of.with_collation(case).matches(part(left)),
             ];
-            assert_eq!(results, [expected && case == Case::Insensitive; 5], "{field} {left}");
+            assert_eq!(results, [expected && case == Collation::Insensitive; 5], "{field} {left}");
         }
     }
 }
@@ -154,7 +154,7 @@ fn ranges_contain_every_match_and_no_other_exact_key() {
             values.iter().filter_map(move |operand| FieldTest::new(pointer(""), test, operand).ok())
         });
 
-        for test in tests.map(|test| test.with_case(field.case())) {
+        for test in tests.map(|test| test.with_collation(field.collation())) {
             let range = if field.is_descending() {
                 test.descending_sort_key_range()
             } else {

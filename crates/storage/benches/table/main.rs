@@ -19,8 +19,6 @@
 #![allow(clippy::disallowed_methods, reason = "a bench measures time")]
 #![allow(missing_docs, unreachable_pub, reason = "nothing here is seen from outside")]
 
-#[path = "../../src/compat.rs"]
-mod compat;
 #[path = "../../src/storage/mod.rs"]
 pub mod storage;
 #[path = "../../src/util/mod.rs"]

@@ -6,7 +6,6 @@
 //! encoding, and otherwise the first character does, because JSON always starts with an ASCII
 //! character.
 
-pub use crate::compat::util_text::*;
 use std::borrow::Cow;
 use std::io::{self, BufRead, Read};
 use std::str::Utf8Error;

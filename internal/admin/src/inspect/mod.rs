@@ -28,7 +28,6 @@ use super::AdminApi;
 use crate::api::kv::validate;
 use crate::cluster::{Capability, NodeName};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{
     GetMetricsHistoryRequest, GetMetricsHistoryResponse, ListClusterSlowResponse, ListSlowResponse,
     SilentNode,

@@ -4,38 +4,11 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 
-use super::cluster::{ClusterAdmin, ClusterFuture};
+use super::cluster::ClusterFuture;
 use super::member::Member;
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
-
-impl dyn ClusterAdmin + '_ {
-    /// Returns whether the cluster has `capability`, as confirmed by a quorum. Use it before falling
-    /// back to a weaker guarantee.
-    pub(crate) fn confirm_capability(&self, capability: Capability) -> ClusterFuture<bool> {
-        match self.as_member() {
-            Some(member) => member.confirm_capability(capability),
-            None => self.confirm_as_feature(capability),
-        }
-    }
-}
-
-#[easy_ext::ext(ClusterAdminCapabilitiesExt)]
-pub impl dyn ClusterAdmin + '_ {
-    /// Checks that all nodes support `capability`.
-    ///
-    /// # Errors
-    ///
-    /// FAILED_PRECONDITION, or NOT_SERVING if this node does not know the cluster version yet.
-    /// Neither error proves that the cluster lacks the capability: only `confirm_capability` does.
-    fn check_capability(&self, capability: Capability) -> Result<()> {
-        match self.as_member() {
-            Some(member) => member.check_capability(capability),
-            None => self.check_as_feature(capability),
-        }
-    }
-}
 
 impl Member {
     pub(super) fn check_capability(&self, capability: Capability) -> Result<()> {

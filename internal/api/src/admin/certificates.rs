@@ -11,7 +11,6 @@ use crate::access::{
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::net::tls::{SignedContent, facts};
-use crate::prelude::*;
 use crate::proto::admin::{
     AllowCertificatesRequest, AllowCertificatesResponse, CertificateCutoff, Change,
     ListCertificateRulesResponse, ReinstateCertificateRequest, ReinstateCertificateResponse,

@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-use kvstore_internal_net::compat::proto::admin::{ClusterSettings, UpdateClusterSettingsRequest};
 
 use super::member::Member;
 use crate::access::Document;
-use crate::cluster::{BackupPlan, Feature, TransitionError};
+use crate::cluster::{BackupPlan, Capability, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
-    GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest, SplitClusterResponse,
-    StartCheckResponse,
+    ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest,
+    SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::GetRingResponse;
 use crate::raft::types::NodeName;
@@ -131,19 +130,19 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         change: UpdateClusterSettingsRequest,
     ) -> ClusterFuture<ClusterSettings>;
 
-    /// Checks that all nodes support `feature`. The error explains how to proceed.
+    /// Checks that all nodes support `capability`. The error explains how to proceed.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION, or NOT_SERVING if this node does not know the cluster version yet.
-    /// Neither error proves that the cluster lacks the feature: only [`Self::confirm_feature`]
+    /// Neither error proves that the cluster lacks the capability: only [`Self::confirm_capability`]
     /// does.
-    fn check_feature(&self, feature: Feature) -> Result<()>;
+    fn check_capability(&self, capability: Capability) -> Result<()>;
 
-    /// Returns whether the current cluster version has `feature`, as confirmed by a quorum. Use it
+    /// Returns whether the current cluster version has `capability`, as confirmed by a quorum. Use it
     /// before falling back to a weaker guarantee. Fails if the version cannot be confirmed.
-    fn confirm_feature(&self, feature: Feature) -> ClusterFuture<bool> {
-        ready(match self.check_feature(feature) {
+    fn confirm_capability(&self, capability: Capability) -> ClusterFuture<bool> {
+        ready(match self.check_capability(capability) {
             Err(error) if error.reason() == Reason::FailedPrecondition => Ok(false),
             checked => checked.map(|()| true),
         })

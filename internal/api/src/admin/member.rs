@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::ready;
-use kvstore_internal_net::compat::proto::admin as released;
 use parking_lot::Mutex;
 
 pub(super) use self::settings::revision as settings_revision;
@@ -22,9 +21,7 @@ use crate::access::Document;
 use crate::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused};
 use crate::admin::preconditions::Precondition;
 use crate::admin::split;
-use crate::cluster::{
-    BackupPlan, Capability, ClusterState, Feature, NodeLifecycle, TransitionError, list,
-};
+use crate::cluster::{BackupPlan, Capability, ClusterState, NodeLifecycle, TransitionError, list};
 use crate::error::{Error, Reason, Result};
 use crate::middleware::admin_call::change_committed;
 use crate::node::Node;
@@ -137,19 +134,6 @@ impl Member {
 
 #[easy_ext::ext(MemberExt)]
 pub impl Member {
-    /// Like [`ClusterAdmin::settings`], with the leader zones.
-    fn cluster_settings(&self) -> Result<ClusterSettings> {
-        self.state().map(|state| settings::describe(&state))
-    }
-
-    /// Like [`ClusterAdmin::change_settings`], with the leader zones.
-    fn change_cluster_settings(
-        &self,
-        change: UpdateClusterSettingsRequest,
-    ) -> ClusterFuture<ClusterSettings> {
-        self.propose(move |state| settings::update(state, &change))
-    }
-
     fn lag_surveyor(&self) -> &LagSurveyor {
         &self.lag
     }
@@ -311,24 +295,23 @@ impl ClusterAdmin for Member {
         self.propose(move |state| state.renew(&name))
     }
 
-    fn settings(&self) -> Result<released::ClusterSettings> {
-        self.cluster_settings().map(ClusterSettings::into_released)
+    fn settings(&self) -> Result<ClusterSettings> {
+        self.state().map(|state| settings::describe(&state))
     }
 
     fn change_settings(
         &self,
-        change: released::UpdateClusterSettingsRequest,
-    ) -> ClusterFuture<released::ClusterSettings> {
-        let changed = self.change_cluster_settings(change.into());
-        Box::pin(async move { Ok(changed.await?.into_released()) })
+        change: UpdateClusterSettingsRequest,
+    ) -> ClusterFuture<ClusterSettings> {
+        self.propose(move |state| settings::update(state, &change))
     }
 
-    fn check_feature(&self, feature: Feature) -> Result<()> {
-        self.check_capability(Capability::from_feature(feature))
+    fn check_capability(&self, capability: Capability) -> Result<()> {
+        Self::check_capability(self, capability)
     }
 
-    fn confirm_feature(&self, feature: Feature) -> ClusterFuture<bool> {
-        self.confirm_capability(Capability::from_feature(feature))
+    fn confirm_capability(&self, capability: Capability) -> ClusterFuture<bool> {
+        Self::confirm_capability(self, capability)
     }
 
     fn finish_upgrade(&self) -> ClusterFuture<u32> {

@@ -1,7 +1,5 @@
 //! The admin view of this node's slow request log.
 
-use kvstore_internal_core::operations::Rpc;
-
 use crate::Api;
 use crate::proto::admin::{self, ListSlowResponse};
 use crate::telemetry::slow::SlowListExt as _;
@@ -15,7 +13,7 @@ impl Api {
     }
 }
 
-fn encode_call((call, user): (SlowCall<Rpc>, String)) -> admin::SlowCall {
+fn encode_call((call, user): (SlowCall, String)) -> admin::SlowCall {
     admin::SlowCall {
         op: call.op.label().to_owned(),
         key: call.key,

@@ -18,7 +18,6 @@ use crate::cluster::Capability;
 use crate::cluster::TransitionError;
 use crate::error::{Error, Reason, Result};
 use crate::middleware::admin_call::{begin_change, describe_change};
-use crate::prelude::*;
 use crate::proto::admin::{
     self, AddTokenRequest, AddTokenResponse, DeleteRoleRequest, DeleteRoleResponse,
     DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest, DeleteUserResponse,

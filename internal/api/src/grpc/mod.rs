@@ -32,8 +32,8 @@ use super::call::{self, Call};
 use super::memory::CallMemory;
 use super::operations::Unary as _;
 use super::{Api, status};
-use crate::compat::lock_ttl;
 use crate::error::Error;
+use crate::lock_ttl;
 use crate::proto::v1::{
     self, PipelineRequest, ScanRequest, ScanResponse, SessionRequest, SessionResponse,
     WatchRequest, WatchResponse,

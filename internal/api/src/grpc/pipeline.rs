@@ -32,7 +32,6 @@ use crate::memory::{CALL_BYTES, COVERED_BYTES, CallMemory};
 use crate::middleware::admission::CallAdmission;
 use crate::middleware::audit::AuditedCall;
 use crate::middleware::trace::{CallTracer, record_grpc_code};
-use crate::prelude::*;
 use crate::proto::v1::pipelined_result::Outcome;
 use crate::proto::v1::{PipelineRequest, PipelineResponse, PipelinedCall, PipelinedResult};
 use crate::util::time::{Clock as _, SystemClock};

@@ -10,7 +10,6 @@ use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::kv::RunningCall;
 use crate::kv::usage::checked_limit;
-use crate::prelude::*;
 use crate::proto::v1::{Activity, GetActivityRequest, GetActivityResponse};
 use crate::{Api, ClusterFuture};
 

@@ -17,7 +17,6 @@ use crate::call::Call;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::prelude::*;
 use crate::proto::v1::{
     AggregateGroup, AggregateRequest, AggregateResponse, FieldTotals, QueryPlan,
 };

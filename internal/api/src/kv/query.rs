@@ -9,7 +9,6 @@ use crate::access::{Caller, Permission, Rights, allow};
 use crate::call::Call;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::v1::{self, QueryPlan, QueryRequest, QueryResponse};
 use crate::router::{Query, ReadPage, Selection};
 use crate::storage::KeyRange;

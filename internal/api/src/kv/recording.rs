@@ -142,7 +142,7 @@ impl Api {
         };
 
         let took = started.elapsed();
-        self.0.metrics.rpc(op).record(outcome, took);
+        self.0.metrics.operation(op).record(outcome, took);
         if let Some(error) = error.filter(|_| outcome != Outcome::Ok) {
             self.0.metrics.rejected(error.reason().as_str());
         }

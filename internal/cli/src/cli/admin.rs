@@ -57,12 +57,8 @@ impl InspectArgs {
     }
 
     pub(super) async fn slow(self, output: &mut Output) -> Result<()> {
-        self.each(
-            output,
-            async |client| client.list_slow_message::<ListSlowResponse>(ListSlowRequest {}).await,
-            show_slow,
-        )
-        .await
+        self.each(output, async |client| client.list_slow(ListSlowRequest {}).await, show_slow)
+            .await
     }
 
     /// Succeeds if every node is ready.

@@ -11,9 +11,9 @@ use super::{check, cordon, links, pending_split, recover, split};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
     AddNodeRequest, ClusterSettings, DrainNodeRequest, FinishUpgradeRequest,
-    GetClusterSettingsResponse, LeaderZones, ListNodesRequest, ListShardsRequest,
-    MoveLeaderRequest, Node, RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard,
-    ShardChange, UncordonNodeRequest, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
+    GetClusterSettingsRequest, LeaderZones, ListNodesRequest, ListShardsRequest, MoveLeaderRequest,
+    Node, RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard, ShardChange,
+    UncordonNodeRequest, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::StatsRequest;
 
@@ -454,10 +454,9 @@ async fn settings(
     let client = look.connection.client();
     let may_schedule_split = change.replication_factor.is_some();
     let settings = if change == UpdateClusterSettingsRequest::default() {
-        client.get_cluster_settings_message::<GetClusterSettingsResponse>().await?.settings
+        client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings
     } else {
-        let update =
-            client.update_cluster_settings_message::<UpdateClusterSettingsResponse>(&change);
+        let update = client.update_cluster_settings(change);
         update.await?.settings
     };
     show_settings(look, &settings.unwrap_or_default(), output)?;

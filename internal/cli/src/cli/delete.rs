@@ -139,7 +139,7 @@ impl Delete {
         let Self { keys, if_version, request_id, history, form, .. } = self;
         let key = keys.into_iter().next().unwrap_or_default();
         let request = DeleteRequest { key, if_version, request_id, comment: history.comment };
-        let deleted = client.delete_message(&request).await?.deleted;
+        let deleted = client.delete(request).await?.deleted;
         let said = if deleted { "deleted" } else { "there was no such key" };
         form.done(output, said, &json!({ "deleted": deleted }))
     }
@@ -160,7 +160,7 @@ impl Delete {
             all: self.all,
             comment: self.history.comment.clone(),
         };
-        Ok(DeleteCounts { there: client.delete_range_message(&range).await?, missing: 0 })
+        Ok(DeleteCounts { there: client.delete_range(range).await?, missing: 0 })
     }
 
     async fn preview(&self, client: &Client, notation: Notation) -> Result<(String, Preview<u64>)> {
@@ -192,7 +192,7 @@ async fn delete_each(
     let delete = |key: &String| {
         let comment = history.comment.clone();
         let request = DeleteRequest { key: key.clone(), comment, ..DeleteRequest::default() };
-        async move { client.delete_message(&request).await.map(|answer| answer.deleted) }
+        async move { client.delete(request).await.map(|answer| answer.deleted) }
     };
     let mut answers = stream::iter(keys.iter().map(delete)).buffer_unordered(DELETES_MAX);
     while let Some(answer) = answers.next().await {

@@ -98,7 +98,7 @@ impl Put {
             request_id: self.request_id,
             comment: self.history.comment,
         };
-        let stored = self.connection.client().put_message(&request).await.map_err(with_hint)?;
+        let stored = self.connection.client().put(request).await.map_err(with_hint)?;
         print_version(stored.version, &self.form, output)
     }
 }

@@ -55,7 +55,7 @@ impl Top {
             let mut request = GetActivityRequest::default();
             request.limit = Some(REQUEST_ROWS.into());
             let busiest = client.get_activity(request).await?;
-            let mut slow: ListSlowResponse = client.list_slow_message(ListSlowRequest {}).await?;
+            let mut slow: ListSlowResponse = client.list_slow(ListSlowRequest {}).await?;
             slow.calls.truncate(REQUEST_ROWS.into());
             Ok(Screen { overview, requests: Some((busiest, slow)) })
         };

@@ -66,7 +66,7 @@ impl Txn {
         request.comment = self.history.comment.or(request.comment);
 
         let client = self.connection.client();
-        let response = client.txn_message(&request).await?;
+        let response = client.txn(request.clone()).await?;
         let succeeded = response.succeeded;
 
         if self.form.is_json() {

@@ -112,7 +112,7 @@ impl Patch {
             create: self.create,
             comment: self.history.comment,
         };
-        let patched = self.connection.client().patch_message(&request).await?;
+        let patched = self.connection.client().patch(request).await?;
         print_version(patched.version, &self.form, output)
     }
 }

@@ -77,7 +77,6 @@ pub use self::state::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
 pub use self::state::{
     ClusterStateHistoryExt, ClusterStateLeaderZonesExt, ClusterStateQuotasExt, HistoryLimits,
 };
-pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;
 
 /// Longest name of a node or a zone.

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn attributed_command_has_a_fixed_encoding_that_the_released_decoder_rejects() {
+    fn attributed_command_has_a_fixed_encoding() {
         let stamp = Timestamp::from_millis(9);
         let fields = AttributionFields {
             user: "u",
@@ -167,6 +167,5 @@ mod tests {
         let proposal = encode_proposal(stamp, commands.iter());
         assert_eq!(proposal.bytes()[10..], [2, 9, 7, 2, 7, 9, 1, b'u', 1, b'c', 1, b'r', 1, b'k']);
         assert_eq!(decode_proposal(&proposal), Ok((stamp, commands)));
-        assert!(proposal.decode().is_err());
     }
 }

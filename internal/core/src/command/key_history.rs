@@ -161,7 +161,6 @@ mod tests {
             let proposal = encode_proposal(time, commands.iter());
             assert_eq!(&proposal.bytes()[10..], stored);
             assert_eq!(decode_proposal(&proposal), Ok((time, commands)));
-            assert!(proposal.decode().is_err());
 
             for end in 0..proposal.bytes().len() {
                 let truncated = Proposal::from_bytes(proposal.bytes().slice(..end));

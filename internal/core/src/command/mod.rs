@@ -2,9 +2,6 @@
 //!
 //! Applying a command is deterministic, because the log entry carries its own timestamp and nothing
 //! depends on the local node. `encoding.rs` defines the binary format.
-//!
-//! [`Change`], [`Outcome`] and the lease enums may gain variants, because programs use their released
-//! counterparts in [`crate::compat::commands`].
 
 mod attribution;
 mod change_log;

@@ -21,7 +21,6 @@ use super::open_resources::OpenResources;
 use super::process::ProcessCollector;
 use super::timings::Timings;
 #[doc(inline)]
-pub use crate::operations::Op;
 use crate::operations::Rpc;
 
 /// Number of finite buckets for sync latency. The last bound is 2^26 us, or 67 s.
@@ -203,21 +202,14 @@ impl Metrics {
 
     /// Returns the histograms of `op`. The caller may keep the reference.
     #[inline]
-    pub fn operation(&self, op: Op) -> &Operation {
-        self.rpc(op.into())
-    }
-
-    /// Like [`Self::operation`], for any operation in the table.
-    #[doc(hidden)]
-    #[inline]
-    pub fn rpc(&self, rpc: Rpc) -> &Operation {
-        &self.operations[rpc as usize]
+    pub fn operation(&self, op: Rpc) -> &Operation {
+        &self.operations[op as usize]
     }
 
     /// Returns the number of calls of each operation, regardless of outcome.
     pub fn operations(&self) -> impl Iterator<Item = (&'static str, u64)> {
         Rpc::metered().map(|rpc| {
-            let cells = self.rpc(rpc);
+            let cells = self.operation(rpc);
             let count = cells.ok.count() + cells.invalid.count() + cells.error.count();
             (rpc.label(), count)
         })
@@ -412,10 +404,10 @@ mod tests {
     #[test]
     fn operations_are_counted_by_kind_and_outcome() {
         let metrics = Metrics::new();
-        metrics.operation(Op::Get).record(Outcome::Ok, Duration::from_micros(10));
-        metrics.operation(Op::Get).record(Outcome::Error, Duration::from_micros(10));
-        metrics.operation(Op::Get).record(Outcome::Invalid, Duration::from_micros(10));
-        metrics.operation(Op::Scan).record(Outcome::Ok, Duration::from_secs(100));
+        metrics.operation(Rpc::Get).record(Outcome::Ok, Duration::from_micros(10));
+        metrics.operation(Rpc::Get).record(Outcome::Error, Duration::from_micros(10));
+        metrics.operation(Rpc::Get).record(Outcome::Invalid, Duration::from_micros(10));
+        metrics.operation(Rpc::Scan).record(Outcome::Ok, Duration::from_secs(100));
         let text = metrics.text(&|name: &str| name.starts_with("kvstore_operation"));
         for line in [
             "kvstore_operations_total{op=\"get\",outcome=\"ok\"} 1",
@@ -449,7 +441,7 @@ mod tests {
     fn recording_a_get_is_cheap() {
         const ROUNDS: u32 = 1_000_000;
         let metrics = Metrics::new();
-        let get = metrics.operation(Op::Get);
+        let get = metrics.operation(Rpc::Get);
         let best = (0..5)
             .map(|_| {
                 let start = Instant::now();

@@ -31,7 +31,7 @@ pub use external::{ExternalCounters, ExternalGauges, ExternalHistogram};
 pub use health::{ComponentHealth, Health, Status};
 pub use indexes::IndexMetricsExt;
 pub use logs::{LogGuard, LogOptions};
-pub use metrics::{Metrics, Op, Outcome};
+pub use metrics::{Metrics, Outcome};
 pub use observation::{Counts, Observation, RecentRates, quantile};
 pub use open_resources::{OpenResourceGuard, OpenResources};
 pub use process::{Handles, resident_memory_bytes};

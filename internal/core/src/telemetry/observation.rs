@@ -52,7 +52,7 @@ impl Counts {
     pub fn new(metrics: &Metrics, syncs: &[u64]) -> Self {
         let mut counts = Self { syncs: syncs.to_vec(), ..Self::default() };
         for rpc in Rpc::metered().filter(|rpc| rpc.class() != OperationClass::Waiting) {
-            let (times, errors) = metrics.rpc(rpc).times();
+            let (times, errors) = metrics.operation(rpc).times();
             counts.calls.resize(times.len(), 0);
             for (count, more) in counts.calls.iter_mut().zip(times) {
                 *count += more;
@@ -108,7 +108,8 @@ pub fn quantile(counts: &[u64], part: f64) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::{Op, Outcome};
+    use crate::operations::Rpc;
+    use crate::telemetry::Outcome;
 
     #[test]
     fn quantile_lies_in_the_bucket_of_its_rank() {
@@ -127,14 +128,14 @@ mod tests {
                 metrics.operation(op).record(outcome, Duration::from_millis(1));
             }
         };
-        record(Op::Put, Outcome::Error, 7);
+        record(Rpc::Put, Outcome::Error, 7);
         let before = Counts::new(&metrics, &[0, 5]);
         let still = before.pace_since(&before, Duration::from_secs(10));
         assert_eq!(still, RecentRates::default());
-        record(Op::Get, Outcome::Ok, 90);
-        record(Op::Get, Outcome::Error, 10);
+        record(Rpc::Get, Outcome::Ok, 90);
+        record(Rpc::Get, Outcome::Error, 10);
         // Watches are excluded, because they wait for changes for an arbitrary time.
-        record(Op::Watch, Outcome::Error, 50);
+        record(Rpc::Watch, Outcome::Error, 50);
         let pace = Counts::new(&metrics, &[0, 5, 1]).pace_since(&before, Duration::from_secs(10));
         assert_eq!((pace.calls, pace.errors), (10.0, 1.0));
         let (call, sync) = (pace.p99.expect("some"), pace.sync_p99.expect("one"));

@@ -218,14 +218,15 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::telemetry::{Op, Outcome};
+    use crate::operations::Rpc;
+    use crate::telemetry::Outcome;
 
     fn recorded() -> Metrics {
         let metrics = Metrics::new();
         for _ in 0..3 {
-            metrics.operation(Op::Get).record(Outcome::Ok, Duration::from_micros(10));
+            metrics.operation(Rpc::Get).record(Outcome::Ok, Duration::from_micros(10));
         }
-        metrics.operation(Op::Put).record(Outcome::Error, Duration::from_micros(100));
+        metrics.operation(Rpc::Put).record(Outcome::Error, Duration::from_micros(100));
         metrics.rejected("OVERLOADED");
         metrics
     }

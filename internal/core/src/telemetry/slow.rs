@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 
 use super::stages::Stages;
 use crate::operations::Rpc;
-use crate::telemetry::Op;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of retained calls.
@@ -83,9 +82,9 @@ pub impl Subject {
 
 /// A completed call.
 #[derive(Debug, Clone, Copy)]
-pub struct FinishedCall<O = Op> {
+pub struct FinishedCall {
     /// The operation.
-    pub op: O,
+    pub op: Rpc,
     /// The start time.
     pub started: Instant,
     /// The duration on this node.
@@ -98,9 +97,9 @@ pub struct FinishedCall<O = Op> {
 
 /// An entry in the slow call log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlowCall<O = Op> {
+pub struct SlowCall {
     /// The operation.
-    pub op: O,
+    pub op: Rpc,
     /// The first key. A truncated key ends with `…`.
     pub key: String,
     /// The number of keys in the call in addition to the first key.
@@ -115,8 +114,8 @@ pub struct SlowCall<O = Op> {
     pub reason: Option<&'static str>,
 }
 
-/// The slowest calls on a node, whose operations are of type `O`. Thread-safe.
-pub struct SlowList<O = Op> {
+/// The slowest calls on a node. Thread-safe.
+pub struct SlowList {
     /// The instant from which the seconds in `outdated_at` are counted.
     origin: Instant,
     /// The duration in nanoseconds that a call must exceed to enter the list.
@@ -124,14 +123,14 @@ pub struct SlowList<O = Op> {
     /// The time at which the oldest retained call expires, in seconds after `origin`.
     outdated_at: AtomicU64,
     /// The retained calls, slowest first.
-    kept: Mutex<Vec<RetainedCall<O>>>,
+    kept: Mutex<Vec<RetainedCall>>,
     /// Calls that take at least this long are logged.
     line_from: Option<Duration>,
     lines: Mutex<Lines>,
 }
 
-struct RetainedCall<O> {
-    call: SlowCall<O>,
+struct RetainedCall {
+    call: SlowCall,
     user: String,
     ended: Instant,
 }
@@ -164,7 +163,7 @@ impl SlowList {
     }
 }
 
-impl<O: Copy + Into<Rpc>> SlowList<O> {
+impl SlowList {
     /// Like [`SlowList::new`], for any operation type.
     #[doc(hidden)]
     pub fn with_threshold(line_from: Option<Duration>) -> Self {
@@ -181,17 +180,17 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
     /// Records a finished call. If the call is among the slowest, it is retained together with its
     /// keys, which the `subject` callback supplies.
     #[inline]
-    pub fn note(&self, call: &FinishedCall<O>, subject: impl FnOnce() -> Subject) {
+    pub fn note(&self, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
         self.note_by(None, call, subject);
     }
 
     /// Returns the slowest calls of the last hour, the slowest first.
-    pub fn calls(&self) -> Vec<SlowCall<O>> {
+    pub fn calls(&self) -> Vec<SlowCall> {
         self.calls_with_users().into_iter().map(|(call, _)| call).collect()
     }
 
     #[cold]
-    fn keep(&self, user: Option<&str>, call: &FinishedCall<O>, subject: &Subject) {
+    fn keep(&self, user: Option<&str>, call: &FinishedCall, subject: &Subject) {
         let ended = call.started + call.took;
         let mut kept = self.kept.lock();
         self.evict_expired(&mut kept, ended);
@@ -218,7 +217,7 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
 
     /// Removes the calls that have expired at `now`. Also updates `shortest` and `outdated_at`,
     /// which let most calls skip the lock.
-    fn evict_expired(&self, kept: &mut Vec<RetainedCall<O>>, now: Instant) {
+    fn evict_expired(&self, kept: &mut Vec<RetainedCall>, now: Instant) {
         kept.retain(|kept| now.saturating_duration_since(kept.ended) < KEPT_FOR);
         let last = kept.last().filter(|_| kept.len() == KEPT_MAX);
         self.shortest.store(last.map_or(0, |last| nanos(last.call.took)), Ordering::Relaxed);
@@ -229,7 +228,7 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
 
     /// Logs the call, unless a line was logged within the last second.
     #[cold]
-    fn log_call(&self, user: Option<&str>, call: &FinishedCall<O>) {
+    fn log_call(&self, user: Option<&str>, call: &FinishedCall) {
         let Some(passed_over) = self.lines.lock().next(call.started + call.took) else { return };
         let stage = |time: fn(&Stages) -> Duration| {
             call.stages.as_ref().map(|stages| tracing::field::debug(time(stages)))
@@ -255,15 +254,10 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
 
 /// The unreleased methods of [`SlowList`].
 #[easy_ext::ext(SlowListExt)]
-pub impl<O: Copy + Into<Rpc>> SlowList<O> {
+pub impl SlowList {
     /// Like [`SlowList::note`], for a call that may have a user.
     #[inline]
-    fn note_by(
-        &self,
-        user: Option<&str>,
-        call: &FinishedCall<O>,
-        subject: impl FnOnce() -> Subject,
-    ) {
+    fn note_by(&self, user: Option<&str>, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
         if self.line_from.is_some_and(|least| call.took >= least) {
             self.log_call(user, call);
         }
@@ -275,7 +269,7 @@ pub impl<O: Copy + Into<Rpc>> SlowList<O> {
     }
 
     /// Like [`SlowList::calls`], with each call's user, which is empty if the call had none.
-    fn calls_with_users(&self) -> Vec<(SlowCall<O>, String)> {
+    fn calls_with_users(&self) -> Vec<(SlowCall, String)> {
         let mut kept = self.kept.lock();
         self.evict_expired(&mut kept, Instant::now());
         kept.iter().map(|kept| (kept.call.clone(), kept.user.clone())).collect()
@@ -296,7 +290,7 @@ mod tests {
     /// duration as a decimal string, so that tests can identify the call.
     fn note(list: &SlowList, started: Instant, ms: u32) {
         let subject = Subject::of(&ms.to_string());
-        let (op, took) = (Op::Put, MS * ms);
+        let (op, took) = (Rpc::Put, MS * ms);
         let call = FinishedCall { op, started, took, stages: None, reason: None };
         list.note(&call, || subject);
     }

@@ -63,6 +63,6 @@ pub impl Node {
 fn local_requests(metrics: &Metrics) -> u64 {
     Rpc::metered()
         .filter(|rpc| matches!(rpc.class(), OperationClass::Read | OperationClass::Write))
-        .flat_map(|rpc| metrics.rpc(rpc).times().0)
+        .flat_map(|rpc| metrics.operation(rpc).times().0)
         .sum()
 }

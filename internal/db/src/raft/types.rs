@@ -69,8 +69,7 @@ pub struct TypeConfig;
 /// Implemented by hand, because openraft's macro cannot set a custom responder.
 impl RaftTypeConfig for TypeConfig {
     type D = Proposal;
-    // Only embedding programs receive this type (`responder.rs`).
-    type R = crate::compat::commands::Outcomes;
+    type R = Outcomes;
     type NodeId = ReplicaId;
     type Node = NodeName;
     type Term = u64;

@@ -107,7 +107,6 @@ pub use self::watch::{Filter, Start, Watcher};
 use crate::budget::Account;
 use crate::cluster::{key_hash, slice_of};
 use crate::command::{Attribution, Change, Command, Outcome, TtlSeconds};
-pub use crate::compat::reads::{Item, Message, Page};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::raft::state::count::ScanPacer;

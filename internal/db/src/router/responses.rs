@@ -3,7 +3,7 @@
 
 use std::string::FromUtf8Error;
 
-use super::{Item, ReadItem, ShardStatistics};
+use super::{ReadItem, ShardStatistics};
 use crate::proto::v1::{self, ScanResponse, item, scan_response};
 use crate::types::{LeaseId, Value};
 
@@ -11,12 +11,6 @@ use crate::types::{LeaseId, Value};
 fn lossy_text(text: bytes::Bytes) -> String {
     let damaged = |error: FromUtf8Error| String::from_utf8_lossy(error.as_bytes()).into_owned();
     String::from_utf8(text.into()).unwrap_or_else(damaged)
-}
-
-impl From<Item> for v1::Item {
-    fn from(item: Item) -> Self {
-        ReadItem::from(item).into()
-    }
 }
 
 impl From<ReadItem> for v1::Item {
@@ -32,12 +26,6 @@ impl From<ReadItem> for v1::Item {
             lease: item.lease.map(LeaseId::get),
             content,
         }
-    }
-}
-
-impl From<Item> for ScanResponse {
-    fn from(item: Item) -> Self {
-        ReadItem::from(item).into()
     }
 }
 

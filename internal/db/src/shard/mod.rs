@@ -65,18 +65,6 @@ use crate::util::time::Timestamp;
 
 /// A document, as a read returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Document {
-    /// The value.
-    pub value: Value,
-    /// The version of the write that stored it.
-    pub version: Version,
-    /// The remaining TTL in seconds, rounded up and at least 1; `None` if the document does not
-    /// expire.
-    pub ttl_seconds: Option<u32>,
-}
-
-/// A [`Document`] with its lease.
-#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadDocument {
     pub value: Value,
     pub version: Version,
@@ -502,7 +490,7 @@ pub struct DocumentScan<'a> {
 pub struct ScannedDocument<'a> {
     /// The document's key.
     pub key: &'a [u8],
-    /// The remaining TTL in seconds, as in [`Document`].
+    /// The remaining TTL in seconds, as in [`ReadDocument`].
     pub ttl_seconds: Option<u32>,
     /// True if the row is obsolete, because a committed transaction has overwritten or deleted the
     /// document.

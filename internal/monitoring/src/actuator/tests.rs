@@ -9,9 +9,10 @@ use serde_json::Value;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::telemetry::{ComponentHealth, Op, Outcome};
+use crate::telemetry::{ComponentHealth, Outcome};
 use crate::types::RequestLimits;
 use crate::util::time::{ManualClock, Timestamp};
+use kvstore_internal_core::operations::Rpc;
 
 const V3: &str = "application/vnd.spring-boot.actuator.v3+json";
 
@@ -206,9 +207,9 @@ async fn metrics_are_listed_sorted() {
 async fn a_metric_is_summed_over_the_tags_that_match() {
     let node = Node::new();
     for _ in 0..3 {
-        node.metrics.operation(Op::Get).record(Outcome::Ok, Duration::from_micros(10));
+        node.metrics.operation(Rpc::Get).record(Outcome::Ok, Duration::from_micros(10));
     }
-    node.metrics.operation(Op::Put).record(Outcome::Error, Duration::from_micros(100));
+    node.metrics.operation(Rpc::Put).record(Outcome::Error, Duration::from_micros(100));
     let name = "/actuator/metrics/kvstore_operations_total";
     let got = node.get(&format!("{name}?tag=outcome:ok")).await;
     let expected = json!({

@@ -67,7 +67,7 @@ impl Recorder {
         if self.readings.len() == RATE_SAMPLES {
             self.readings.pop_front();
         }
-        let operations = Rpc::ALL.iter().map(|op| metrics.rpc(*op).times()).collect();
+        let operations = Rpc::ALL.iter().map(|op| metrics.operation(*op).times()).collect();
         self.readings.push_back(Counters { at: now, operations, syncs: syncs.to_vec() });
 
         let [.., previous, current] = &*self.readings.make_contiguous() else { return None };
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn samples_count_new_client_requests_only() {
         let (metrics, mut recorder, start) = (Metrics::new(), Recorder::default(), Instant::now());
-        let record = |op, outcome| metrics.rpc(op).record(outcome, Duration::from_micros(4));
+        let record = |op, outcome| metrics.operation(op).record(outcome, Duration::from_micros(4));
         record(Rpc::Put, Outcome::Error);
         assert_eq!(recorder.sample(&metrics, &[5], start), None);
 

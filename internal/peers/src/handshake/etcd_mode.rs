@@ -1,7 +1,6 @@
 //! Keeps nodes that disagree about etcd mode out of one cluster.
 
 use super::{Claim, ClientHandshake, PeerIdentity, ServerHandshake};
-use crate::compat;
 use crate::rejection::{PeerRejection, Reason};
 
 impl ClientHandshake {
@@ -13,7 +12,7 @@ impl ClientHandshake {
 
     /// Rewords the rejection of a release that does not support etcd mode.
     pub(crate) fn explain(&self, rejection: PeerRejection) -> PeerRejection {
-        compat::hello::explain(&self.hello, rejection)
+        super::hello::explain(&self.hello, rejection)
     }
 }
 
@@ -89,17 +88,6 @@ mod tests {
 
     fn joining(etcd_mode: bool) -> ClientHandshake {
         ClientHandshake::new(&who("n2"), &MembershipState::Joining, None).in_mode(Some(etcd_mode))
-    }
-
-    #[test]
-    fn etcd_mode_survives_the_hello_of_release_0_4_0() {
-        for (mode, shards) in [(false, 16), (true, 0x8000_0010)] {
-            let released = joining(mode).hello().into_released();
-            assert_eq!(released.shards, shards);
-
-            let server = ServerHandshake::new(released.into(), false).expect("a valid hello");
-            assert_eq!((server.hello.shards, server.hello.requires_etcd_mode), (16, mode));
-        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::config::{self, LoadedConfig, Sources};
+use crate::config::{self, NodeSettings, Sources};
 use crate::net::{Client, Endpoint};
 use crate::proto::admin::{ObserveRequest, ObserveResponse, StatusRequest};
 use crate::server::Server;
@@ -15,15 +15,15 @@ use crate::telemetry::Status;
 /// Longest wait for an expected event.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
-fn load(place: &Path, settings: &[&str]) -> LoadedConfig {
+fn load(place: &Path, settings: &[&str]) -> NodeSettings {
     let set = ["server.port=0", "kvstore.grpc.port=0", "logging.file.name="];
     let sources = Sources {
         working_dir: place.to_owned(),
         set: set.iter().chain(settings).map(|setting| (*setting).to_owned()).collect(),
         ..Sources::default()
     };
-    let mut loaded = config::load(&sources).expect("the settings are legal");
-    loaded.config.storage.data_dir = place.join("data");
+    let mut loaded = config::load_settings(&sources).expect("the settings are legal");
+    loaded.base.storage.data_dir = place.join("data");
     loaded
 }
 
@@ -63,11 +63,11 @@ async fn alarm_of_a_running_node_is_shown_until_it_is_over() {
     assert!(shown().contains(&line(0)), "{}", shown());
 
     // A node leaves such a file behind when it quarantines corrupt data.
-    let aside = loaded.config.storage.data_dir.join("raft.damaged");
+    let aside = loaded.base.storage.data_dir.join("raft.damaged");
     std::fs::write(&aside, "").expect("writable");
     let answer = observe_until(&client, is_damaged).await;
     let alarm = answer.alarms.iter().find(|alarm| alarm.name == "damaged").expect("it is there");
-    assert_eq!(alarm.nodes, std::slice::from_ref(&loaded.config.node.id));
+    assert_eq!(alarm.nodes, std::slice::from_ref(&loaded.base.node.id));
     assert!(alarm.text.contains("raft.damaged was set aside"), "{}", alarm.text);
     let node = &answer.nodes[0];
     assert!(node.leaders > 0 && node.disk_total_bytes > node.disk_free_bytes, "{node:?}");

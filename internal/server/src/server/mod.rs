@@ -55,7 +55,6 @@ pub use self::restore::restore_node;
 use self::storage::Storage;
 use crate::admin::{self, AdminApi, Operations};
 use crate::api::{self, Api, InFlight, NodeContext, TraceLayer, Web};
-pub use crate::compat::{recover, restore, run};
 use crate::config::{Config, NodeSettings};
 use crate::connections::connection::Protocol;
 use crate::connections::listen::{self, Listener, Shared};
@@ -154,7 +153,7 @@ impl Server {
     /// # Errors
     ///
     /// See [`enum@Error`]. Nothing is left running.
-    pub(crate) fn start_node(
+    pub fn start(
         settings: &NodeSettings,
         metrics: Arc<Metrics>,
     ) -> BoxFuture<'_, Result<Self, Error>> {

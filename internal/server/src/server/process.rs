@@ -162,7 +162,7 @@ async fn serve(
     watchdog: &Watchdog,
     options: ProcessOptions<'_>,
 ) -> Result<(), Error> {
-    let mut server = Server::start_node(settings, metrics).await?;
+    let mut server = Server::start(settings, metrics).await?;
     let startup = startup::complete(&server);
 
     let announce = |server: &Server, message: &str, shards: Option<u32>| {

@@ -127,18 +127,14 @@ async fn call(client: &Client, items: &[&Item], comment: Option<&str>) -> Result
             per_shard: true,
             comment,
         };
-        if request.comment.is_some() {
-            return client.batch_put_message(&request).await.map(drop);
-        }
-        // This conversion copies no entries, which matters in a large import.
-        return client.batch_put(request.into_released()).await.map(drop);
+        return client.batch_put(request).await.map(drop);
     }
 
     if let (1, Content::Raw(bytes)) = (items.len(), content) {
         let content = Some(put_request::Content::Raw(bytes.clone()));
         let request =
             PutRequest { key: key.clone(), content, ttl: *ttl, comment, ..PutRequest::default() };
-        return client.put_message(&request).await.map(drop);
+        return client.put(request).await.map(drop);
     }
 
     let puts = entries.map(|Entry { key, content, ttl }| {
@@ -156,7 +152,7 @@ async fn call(client: &Client, items: &[&Item], comment: Option<&str>) -> Result
         }
     });
     let request = TxnRequest { operations: puts.collect(), comment, ..TxnRequest::default() };
-    client.txn_message(&request).await.map(drop)
+    client.txn(request).await.map(drop)
 }
 
 /// Returns the input line of the entry that the node rejected, and adds the entry's key to the

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvstore::net::tls::provider;
+use kvstore_internal_net::net::tls::provider;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;

@@ -20,7 +20,6 @@ use ::http::{HeaderMap, Method, Request, StatusCode};
 use axum::body::Body;
 use futures::StreamExt as _;
 use kvstore_internal_monitoring::actuator;
-use kvstore_internal_net::compat::proto::admin::{self as released, ClusterSettings};
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde_json::Value;
@@ -45,8 +44,8 @@ use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::admin::admin_service_client::AdminServiceClient;
 use crate::proto::admin::{
-    self, AddNodeRequest, GetClusterSettingsRequest, ListNodesRequest, ListNodesResponse,
-    ListShardsRequest, MoveLeaderRequest, RemoveNodeRequest, ReplaceNodeRequest,
+    self, AddNodeRequest, ClusterSettings, GetClusterSettingsRequest, ListNodesRequest,
+    ListNodesResponse, ListShardsRequest, MoveLeaderRequest, RemoveNodeRequest, ReplaceNodeRequest,
     Shard as ShardPlace, UpdateClusterSettingsRequest,
 };
 use crate::proto::v1::kv_service_client::KvServiceClient;
@@ -162,23 +161,23 @@ impl ClusterAdmin for FakeCluster {
             replace_after_seconds: 1_800,
             moves_max: 2,
             upgrade_by_hand: false,
-            backups: None,
+            ..ClusterSettings::default()
         })
     }
 
     fn change_settings(
         &self,
-        change: released::UpdateClusterSettingsRequest,
+        change: UpdateClusterSettingsRequest,
     ) -> ClusterFuture<ClusterSettings> {
         let moves_max = change.moves_max.unwrap_or(2);
         let settings = ClusterSettings { moves_max, ..self.settings().expect("it has some") };
         self.note(format!("{change:?}"), settings)
     }
 
-    fn check_feature(&self, feature: crate::cluster::Feature) -> Result<()> {
-        if feature.since() > self.ring.lock().cluster_version {
+    fn check_capability(&self, capability: crate::cluster::Capability) -> Result<()> {
+        if capability.since() > self.ring.lock().cluster_version {
             let reason = crate::error::Reason::FailedPrecondition;
-            return Err(crate::error::Error::new(reason, feature.name()));
+            return Err(crate::error::Error::new(reason, capability.name()));
         }
         Ok(())
     }

@@ -15,9 +15,9 @@ use super::run::{eventually, random_history, random_shape, run_with};
 use super::world::World;
 use super::{Check, run_seeds, workloads};
 use crate::access::Caller;
+use crate::api::ClusterAdmin as _;
 use crate::api::call::Call;
 use crate::error::{Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{LeaderZones, UpdateClusterSettingsRequest};
 use crate::proto::v1::{self, put_request};
 use crate::raft::types::GroupId;
@@ -59,9 +59,8 @@ async fn set_leader_zones(client: &Client<'_>, zones: &[&str]) -> Check {
     list.zones = zones.iter().map(ToString::to_string).collect();
     let change = UpdateClusterSettingsRequest { leader_zones: Some(list), ..Default::default() };
 
-    let attempt = async || {
-        client.call(async |at, _| at.member.change_cluster_settings(change.clone()).await).await
-    };
+    let attempt =
+        async || client.call(async |at, _| at.member.change_settings(change.clone()).await).await;
     client.until_ok(zones, attempt).await.map(drop)
 }
 

@@ -104,14 +104,16 @@ impl Fixture {
         }
     }
 
-    async fn read(&self, router: &Router, path: ReadPath) -> Result<Vec<Item>> {
+    async fn read(&self, router: &Router, path: ReadPath) -> Result<Vec<ReadItem>> {
         let keys = self.keys().to_vec();
         let fresh = Freshness::Linearizable;
         let deadline = within(PATIENCE);
         let query = Query::new("", "", &self.prefix, Direction::Forward, false)?;
         let query = match path {
-            ReadPath::Batch => return router.batch_get(keys, 1_000, fresh, deadline).await,
-            ReadPath::SnapshotBatch => return router.get_all(keys, 1_000, deadline).await,
+            ReadPath::Batch => return router.read_keys(keys, 1_000, fresh, deadline).await,
+            ReadPath::SnapshotBatch => {
+                return router.read_keys_atomically(keys, 1_000, deadline).await;
+            }
             ReadPath::Range => query,
             ReadPath::SnapshotRange => {
                 let snapshot = router.snapshot_for(&query, deadline).await?;
@@ -119,7 +121,7 @@ impl Fixture {
             }
         };
         let limits = PageLimits { items: 10, bytes: 1_000 };
-        Ok(router.page(query, limits, fresh, deadline).await?.items)
+        Ok(router.read_page(query, limits, fresh, deadline).await?.items)
     }
 }
 

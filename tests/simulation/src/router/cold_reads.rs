@@ -54,16 +54,16 @@ async fn cached_reads_and_writes_overtake_reads_that_wait_for_the_disk() {
     let from = |start| Query::new(start, "", "", Direction::Forward, false).expect("a range");
     let cached = async {
         let _ = waiting.acquire().await.expect("it is open");
-        assert_eq!(router.get_now(b"a", fresh).expect("no error"), None);
+        assert_eq!(router.read_key_now(b"a", fresh).expect("no error"), std::task::Poll::Pending);
         assert_eq!(bench.text("hot").await.as_deref(), Some("1"));
         bench.put("hot", "2").await;
         drop(resume);
     };
     let (value, batch, page, snapshot_page, ()) = tokio::join!(
         bench.text("a"),
-        router.batch_get(vec![key("b")], 1 << 20, fresh, deadline()),
-        router.page(from("c"), limits, fresh, deadline()),
-        router.page(from("d").within(snapshot.id), limits, fresh, deadline()),
+        router.read_keys(vec![key("b")], 1 << 20, fresh, deadline()),
+        router.read_page(from("c"), limits, fresh, deadline()),
+        router.read_page(from("d").within(snapshot.id), limits, fresh, deadline()),
         cached,
     );
 

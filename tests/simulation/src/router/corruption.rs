@@ -30,7 +30,7 @@ async fn list(nodes: &Nodes, node: NodeIndex) -> Result<Vec<Key>> {
     let query = Query::new("", "", "", Direction::Forward, false).expect("everything");
     let limits = PageLimits { items: 100, bytes: 1 << 20 };
     let router = nodes.router(node);
-    let page = router.page(query, limits, Freshness::Linearizable, within(PATIENCE));
+    let page = router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE));
     Ok(page.await?.items.into_iter().map(|item| item.key).collect())
 }
 
@@ -50,7 +50,7 @@ fn read_falls_back_to_an_intact_replica() {
             damage(&nodes, *next, key).await;
             for node in nodes.all() {
                 for freshness in [Freshness::Linearizable, Freshness::Stale] {
-                    let now = nodes.router(node).get_now(key.as_bytes(), freshness);
+                    let now = nodes.router(node).read_key_now(key.as_bytes(), freshness);
                     assert!(now.is_ok(), "{now:?}");
                     let found = nodes.get_within(node, key, freshness, PATIENCE).await;
                     let found = found.expect("one replica is intact");

@@ -19,7 +19,7 @@ async fn four_nodes() -> (Nodes, Vec<Key>) {
 
 async fn count_keys(router: &Router) -> usize {
     let (query, limits) = (Asked::prefix("k").query(), PageLimits { items: 16, bytes: 1 << 20 });
-    let page = router.page(query, limits, Freshness::Linearizable, within(PATIENCE));
+    let page = router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE));
     page.await.expect("every shard is served").items.len()
 }
 

@@ -21,7 +21,8 @@ fn entries(prefix: &str, numbers: std::ops::Range<u32>) -> Vec<(Key, Value)> {
 /// Returns the keys that start with `prefix`.
 async fn left(router: &Router, prefix: &str) -> Vec<String> {
     let limits = PageLimits { items: usize::MAX, bytes: usize::MAX };
-    let page = router.page(below(prefix), limits, Freshness::Linearizable, within(PATIENCE)).await;
+    let page =
+        router.read_page(below(prefix), limits, Freshness::Linearizable, within(PATIENCE)).await;
     page.expect("reads").items.into_iter().map(|item| item.key.into_string()).collect()
 }
 

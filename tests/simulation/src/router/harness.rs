@@ -199,10 +199,10 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
             let fresh = Freshness::Linearizable;
             if many {
                 let items =
-                    router.batch_get(vec![key(&name)], 1 << 20, fresh, within(limit)).await?;
+                    router.read_keys(vec![key(&name)], 1 << 20, fresh, within(limit)).await?;
                 return Ok(items.into_iter().next().map(|item| (item.value, item.version)));
             }
-            let found = router.get(name.as_bytes(), fresh, within(limit)).await?;
+            let found = router.read_key(name.as_bytes(), fresh, within(limit)).await?;
             Ok(found.map(|document| (Some(document.value), document.version)))
         });
         let seen = match found.await {

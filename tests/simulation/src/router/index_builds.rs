@@ -101,7 +101,7 @@ async fn build_time(request: impl AsyncFn(&Nodes, &Metrics)) -> Duration {
 fn build_pauses_only_for_clients() {
     simulate(1, async || {
         let record = |metrics: &Metrics, rpc| {
-            metrics.rpc(rpc).record(telemetry::Outcome::Ok, Duration::ZERO);
+            metrics.operation(rpc).record(telemetry::Outcome::Ok, Duration::ZERO);
         };
         let read_at_follower = async |nodes: &Nodes, _: &Metrics| {
             let follower = nodes.all().find(|node| *node != nodes.leader(ShardId(0)));

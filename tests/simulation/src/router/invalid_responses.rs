@@ -243,7 +243,7 @@ fn invalid_document_responses_are_rejected() {
             let router = nodes.router(asker);
             check_all(&nodes, &OF_DOCUMENTS, async |limit| {
                 let freshness = Freshness::Linearizable;
-                router.batch_get(keys.clone(), 1 << 20, freshness, within(limit)).await
+                router.read_keys(keys.clone(), 1 << 20, freshness, within(limit)).await
             })
             .await;
         }
@@ -252,7 +252,7 @@ fn invalid_document_responses_are_rejected() {
         let router = nodes.router(nodes.node_without_replica(shard));
         for (name, lie) in COMMON.iter().chain(&OF_DOCUMENTS[..2]) {
             check(&nodes, name, tell(*lie), async |limit| {
-                router.get(key.as_bytes(), Freshness::Stale, within(limit)).await
+                router.read_key(key.as_bytes(), Freshness::Stale, within(limit)).await
             })
             .await;
         }
@@ -275,7 +275,7 @@ fn invalid_page_responses_are_rejected() {
                 check_all(&nodes, lies, async |limit| {
                     let freshness = Freshness::Linearizable;
                     // A new router, because a router avoids the nodes that have failed.
-                    nodes.router(1).page(asked.query(), limits, freshness, within(limit)).await
+                    nodes.router(1).read_page(asked.query(), limits, freshness, within(limit)).await
                 })
                 .await;
             }

@@ -56,11 +56,17 @@ impl Fixture {
     async fn values(&self, mut query: Query) -> Result<Vec<String>> {
         let (mut values, limits) = (Vec::new(), PageLimits { items: 2, bytes: 1_000 });
         loop {
-            let page =
-                self.router.page(query.clone(), limits, Freshness::Linearizable, within(PATIENCE));
-            let Page { items, more } = page.await?;
+            let page = self.router.read_page(
+                query.clone(),
+                limits,
+                Freshness::Linearizable,
+                within(PATIENCE),
+            );
+            let ReadPage { items, resume_after, .. } = page.await?;
             values.extend(items.iter().filter_map(|item| item.value.as_ref().map(text)));
-            let Some(last) = items.last().filter(|_| more) else { return Ok(values) };
+            let Some(last) = items.last().filter(|_| resume_after.is_some()) else {
+                return Ok(values);
+            };
             query = query.after(last.key.as_bytes());
         }
     }
@@ -114,7 +120,9 @@ fn group_is_available_while_all_other_shards_lack_a_quorum() {
         let token = snapshot.watch_token(router, &filter).expect("joined").expect("a change log");
         for (start, state, events) in [(Start::Token(&token), 0, KEYS), (Start::State, KEYS, 0)] {
             let watcher = router.watch(Arc::clone(&filter), false, start, within(PATIENCE)).await;
-            let first = watcher.expect("started").next(router, None).await.expect("a message");
+            let first = next_message(&mut watcher.expect("started"), router, None)
+                .await
+                .expect("a message");
             assert_eq!(
                 (first.reset, first.state.len(), first.events.len()),
                 (false, state, events)

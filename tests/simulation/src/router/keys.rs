@@ -1,6 +1,7 @@
 //! Tests of single-key and batch operations: shard routing, and the errors when some shards fail.
 
 use super::*;
+use std::task::Poll;
 
 #[derive(serde::Deserialize)]
 struct Vector {
@@ -183,7 +184,7 @@ async fn batch_over_all_shards_is_read_in_the_order_asked_for() {
 
     let names = ["k/7", "none", "k/3", "k/39", "k/7", "k/1"];
     let keys = names.map(key).to_vec();
-    let items = bench.router.batch_get(keys, 1_000, Freshness::Linearizable, deadline()).await;
+    let items = bench.router.read_keys(keys, 1_000, Freshness::Linearizable, deadline()).await;
     let items = items.expect("reads");
     let found: Vec<_> =
         items.iter().map(|item| text(item.value.as_ref().expect("a value"))).collect();
@@ -213,7 +214,7 @@ async fn oversized_response_is_rejected_with_the_limit_name() {
     bench.batch_put(entries.clone()).await.expect("stored");
     let keys: Vec<_> = entries.into_iter().map(|(key, _)| key).collect();
     // The result has nine items, each with a 3-byte key and a 7-byte value.
-    let read = |max| bench.router.batch_get(keys.clone(), max, Freshness::Stale, deadline());
+    let read = |max| bench.router.read_keys(keys.clone(), max, Freshness::Stale, deadline());
     assert_eq!(read(90).await.expect("just fits").len(), 9);
     let error = read(89).await.expect_err("does not");
     assert_eq!(error.reason(), Reason::LimitExceeded);
@@ -231,7 +232,7 @@ fn one_each(bench: &Bench, shards: u32) -> Vec<(Key, Value)> {
 async fn stored(bench: &Bench, entries: &[(Key, Value)]) -> Vec<bool> {
     let mut stored = Vec::new();
     for (key, _) in entries {
-        let found = bench.router.get(key.as_bytes(), Freshness::Stale, deadline()).await;
+        let found = bench.router.read_key(key.as_bytes(), Freshness::Stale, deadline()).await;
         stored.push(found.expect("reads").is_some());
     }
     stored
@@ -355,13 +356,17 @@ async fn reads_see_only_what_is_durable_and_wait_for_nothing() {
     let writing =
         tokio::spawn(bench.router.put(put(name.as_str(), "1"), deadline()).expect("room"));
     bench.disks[0].wait_for_sync();
-    let now = |freshness| bench.router.get_now(name.as_bytes(), freshness).expect("reads");
+    let now = |freshness| bench.router.read_key_now(name.as_bytes(), freshness).expect("reads");
     for freshness in [Freshness::Linearizable, Freshness::Lease, Freshness::Stale] {
-        assert_eq!(now(freshness), Some(None), "{freshness:?}: the write is not durable yet");
+        assert_eq!(
+            now(freshness),
+            Poll::Ready(None),
+            "{freshness:?}: the write is not durable yet"
+        );
     }
     bench.disks[0].release();
     writing.await.expect("no panic").expect("stored");
-    assert!(now(Freshness::Linearizable).expect("does not wait").is_some());
+    assert!(matches!(now(Freshness::Linearizable), Poll::Ready(Some(_))));
 }
 
 #[tokio::test]
@@ -390,7 +395,8 @@ async fn keys_report_their_remaining_ttl_and_then_expire() {
         .expect("room")
         .await
         .expect("stored");
-    let document = bench.router.get(entries[0].0.as_bytes(), Freshness::Stale, deadline()).await;
+    let document =
+        bench.router.read_key(entries[0].0.as_bytes(), Freshness::Stale, deadline()).await;
     assert_eq!(document.expect("reads").expect("is there").ttl_seconds, Some(5));
     bench.clock.advance(Duration::from_secs(5));
     for shard in bench.router.shards() {

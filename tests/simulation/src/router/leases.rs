@@ -116,7 +116,7 @@ impl Scenario {
 
     async fn count(&self) -> usize {
         let (router, fresh) = (self.router(0), Freshness::Linearizable);
-        router.batch_get(keys(), 1 << 20, fresh, within(PATIENCE)).await.expect("reads").len()
+        router.read_keys(keys(), 1 << 20, fresh, within(PATIENCE)).await.expect("reads").len()
     }
 
     /// Returns the sums of the lease gauge and of the expiration counter.

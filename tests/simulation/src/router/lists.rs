@@ -36,7 +36,7 @@ impl Play {
     async fn read_list(&self, name: &str, random: &mut StdRng) -> Option<(Read, Version)> {
         let (begun, limit) = (self.own.begin(Vec::new()), limit(random));
         let found = self.ask(random, async |router: Router| {
-            router.get(name.as_bytes(), Freshness::Linearizable, within(limit)).await
+            router.read_key(name.as_bytes(), Freshness::Linearizable, within(limit)).await
         });
         let found = found.await.ok()?;
         let read = (name.to_owned(), list(found.as_ref().map(|found| &found.value)));

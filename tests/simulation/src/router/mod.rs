@@ -149,7 +149,8 @@ impl Bench {
 
     /// Returns the value under `name`, as text.
     async fn text(&self, name: &str) -> Option<String> {
-        let found = self.router.get(name.as_bytes(), Freshness::Linearizable, deadline()).await;
+        let found =
+            self.router.read_key(name.as_bytes(), Freshness::Linearizable, deadline()).await;
         found.expect("reads").map(|document| text(&document.value))
     }
 
@@ -190,4 +191,13 @@ fn text(value: &Value) -> String {
 
 fn put(name: &str, value: &str) -> Put {
     Put { key: key(name), value: json(value), ttl: None, if_version: None, request_id: None }
+}
+
+/// Waits for the next message of a watch.
+async fn next_message(
+    watcher: &mut Watcher,
+    router: &Router,
+    until: Option<Instant>,
+) -> Result<WatchMessage> {
+    Ok(watcher.next_update(router, until).await?.into_message())
 }

@@ -187,14 +187,14 @@ impl Nodes {
         freshness: Freshness,
         limit: Duration,
     ) -> Result<Option<String>> {
-        let found = self.router(node).get(key.as_bytes(), freshness, within(limit)).await;
+        let found = self.router(node).read_key(key.as_bytes(), freshness, within(limit)).await;
         Ok(found?.map(|document| text(&document.value)))
     }
 
     /// Returns all items that a linearizable read of many keys at a node finds.
-    pub(super) async fn get_all(&self, node: NodeIndex, keys: &[Key]) -> Result<Vec<Item>> {
+    pub(super) async fn get_all(&self, node: NodeIndex, keys: &[Key]) -> Result<Vec<ReadItem>> {
         let (freshness, deadline) = (Freshness::Linearizable, within(PATIENCE));
-        self.router(node).batch_get(keys.to_vec(), usize::MAX, freshness, deadline).await
+        self.router(node).read_keys(keys.to_vec(), usize::MAX, freshness, deadline).await
     }
 
     /// Takes the requests that nodes received since the last call.

@@ -47,11 +47,11 @@ impl Asked {
     }
 }
 
-async fn page(bench: &Bench, query: Query, limits: PageLimits) -> Page {
-    bench.router.page(query, limits, Freshness::Linearizable, deadline()).await.expect("reads")
+async fn page(bench: &Bench, query: Query, limits: PageLimits) -> ReadPage {
+    bench.router.read_page(query, limits, Freshness::Linearizable, deadline()).await.expect("reads")
 }
 
-fn keys(page: &Page) -> Vec<&str> {
+fn keys(page: &ReadPage) -> Vec<&str> {
     page.items.iter().map(|item| item.key.as_str()).collect()
 }
 
@@ -72,7 +72,7 @@ async fn all_pages(bench: &Bench, asked: &Asked, limits: PageLimits) -> Vec<Stri
         }
         let page = page(bench, query, limits).await;
         found.extend(page.items.iter().map(|item| item.key.as_str().to_owned()));
-        if !page.more {
+        if page.resume_after.is_none() {
             return found;
         }
         token = page.items.last().map(|last| asked.query().token(last.key.as_bytes()));
@@ -86,7 +86,7 @@ async fn page_merges_all_shards_in_order() {
     store(&bench, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let forward = page(&bench, Asked::all().query(), WIDE).await;
     assert_eq!(keys(&forward), names);
-    assert!(!forward.more);
+    assert!(forward.resume_after.is_none());
     assert!(
         forward
             .items
@@ -110,10 +110,10 @@ async fn page_respects_its_item_limit_and_reports_more() {
         (5, vec!["a", "b", "c", "d"], false),
     ] {
         let page = page(&bench, Asked::all().query(), PageLimits { items, ..WIDE }).await;
-        assert_eq!((keys(&page), page.more), (wanted, more), "{items}");
+        assert_eq!((keys(&page), page.resume_after.is_some()), (wanted, more), "{items}");
     }
     let nothing = page(&bench, Asked::prefix("x").query(), WIDE).await;
-    assert_eq!((nothing.items.len(), nothing.more), (0, false));
+    assert_eq!((nothing.items.len(), nothing.resume_after.is_some()), (0, false));
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn page_ends_at_its_bytes_but_has_one_item_at_least() {
     // Each item has a 4-byte key and a 4-byte value.
     for (bytes, count) in [(0, 1), (15, 1), (16, 2), (23, 2), (24, 3)] {
         let page = page(&bench, Asked::all().query(), PageLimits { bytes, ..WIDE }).await;
-        assert_eq!((page.items.len(), page.more), (count, count < 3), "{bytes}");
+        assert_eq!((page.items.len(), page.resume_after.is_some()), (count, count < 3), "{bytes}");
     }
     // Omitted values do not count towards the limit.
     let keys_only = Asked { keys_only: true, ..Asked::all() };
@@ -387,7 +387,7 @@ async fn play(shards: u32, listings: &[Listing]) {
             let found = page(&bench, query, *limits).await;
             let (wanted, more) = expected(&model, asked, *limits, last.as_deref());
             assert_eq!(
-                (keys(&found), found.more),
+                (keys(&found), found.resume_after.is_some()),
                 (wanted.iter().map(String::as_str).collect(), more),
                 "{asked:?} {limits:?} after {last:?}"
             );
@@ -395,7 +395,7 @@ async fn play(shards: u32, listings: &[Listing]) {
                 let size = item.value.as_ref().map(|value| value.bytes().len());
                 assert_eq!(size, (!asked.keys_only).then(|| model[item.key.as_str()]));
             }
-            if !found.more {
+            if found.resume_after.is_none() {
                 break;
             }
             last = wanted.last().cloned();

@@ -205,7 +205,7 @@ fn read_completes_as_soon_as_a_replica_returns() {
         let key = key_of(keys).clone();
         let read = tokio::spawn(async move {
             let deadline = within(PATIENCE);
-            router.get(key.as_bytes(), Freshness::Stale, deadline).await
+            router.read_key(key.as_bytes(), Freshness::Stale, deadline).await
         });
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert!(!read.is_finished(), "no node serves the shard");
@@ -265,7 +265,7 @@ fn error_of_a_shard_that_was_served_later_is_not_returned() {
             let wanted = vec![keys[silent.0 as usize].clone(), keys[gone.0 as usize].clone()];
             let router = nodes.router(stranger);
             let limit = within(Duration::from_secs(1));
-            let read = router.batch_get(wanted, 1 << 20, Freshness::Stale, limit);
+            let read = router.read_keys(wanted, 1 << 20, Freshness::Stale, limit);
             let error = read.await.expect_err("one has gone");
             assert_eq!(error.reason(), Reason::NoLeader);
             assert!(error.message().starts_with(&gone.to_string()), "{error}");
@@ -342,10 +342,10 @@ fn read_fails_over_when_the_local_replica_is_removed() {
         let (fresh, deadline) = (Freshness::Linearizable, within(PATIENCE));
         let reading = tokio::spawn({
             let (router, key) = (router.clone(), key.clone());
-            async move { router.get(key.as_bytes(), fresh, deadline).await }
+            async move { router.read_key(key.as_bytes(), fresh, deadline).await }
         });
         let listing = tokio::spawn(async move {
-            let found = router.batch_get(vec![key], 1_000, fresh, deadline).await;
+            let found = router.read_keys(vec![key], 1_000, fresh, deadline).await;
             found.map(|items| items.len())
         });
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -387,11 +387,11 @@ fn without_follower_reads_only_leaders_answer_fresh_reads() {
         let key = key_of(keys);
         for follower in followers(nodes, stranger) {
             let read = async |freshness| {
-                let now = nodes.router(follower).get_now(key.as_bytes(), freshness);
+                let now = nodes.router(follower).read_key_now(key.as_bytes(), freshness);
                 let now = now.expect("no error");
                 let found = nodes.get_within(follower, key, freshness, PATIENCE).await;
                 assert!(found.expect("the leader is up").is_some());
-                (now.is_some(), nodes.take_receivers())
+                (now.is_ready(), nodes.take_receivers())
             };
             assert_eq!(read(Freshness::Linearizable).await, (false, vec![leader]));
             assert_eq!(read(Freshness::Lease).await, (false, vec![leader]));

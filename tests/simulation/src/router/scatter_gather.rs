@@ -251,13 +251,13 @@ impl Play {
             let node = self.node();
             let router = self.nodes.router(node);
             let page = Self::insist(async || {
-                router.page(query.clone(), limits, freshness, within(PATIENCE)).await
+                router.read_page(query.clone(), limits, freshness, within(PATIENCE)).await
             });
             let page = page.await.expect("each shard is served");
             self.counts.pages += 1;
             self.counts.gathered += usize::from(!self.nodes.take_requests().is_empty());
             self.check(&asked, limits, last.as_deref(), &page);
-            if !page.more {
+            if page.resume_after.is_none() {
                 return;
             }
             last = page.items.last().map(|item| item.key.as_str().to_owned());
@@ -265,7 +265,7 @@ impl Play {
     }
 
     /// Checks that the page has the next items of the model, in order and within the limits.
-    fn check(&self, asked: &Asked, limits: PageLimits, last: Option<&str>, page: &Page) {
+    fn check(&self, asked: &Asked, limits: PageLimits, last: Option<&str>, page: &ReadPage) {
         let comes =
             |key: &str| last.is_none_or(|last| if asked.reverse { key < last } else { key > last });
         let mut left: Vec<_> =
@@ -276,8 +276,14 @@ impl Play {
         let told: Vec<_> = page.items.iter().map(|item| item.key.as_str()).collect();
         let next: Vec<_> = left.iter().take(told.len()).map(|(key, _)| key.as_str()).collect();
         assert_eq!(told, next, "{asked:?} {limits:?} after {last:?}");
-        assert!(page.more || told.len() == left.len(), "{asked:?} {limits:?} after {last:?}");
-        assert!(!(page.more && page.items.is_empty()), "an empty page has no key to resume from");
+        assert!(
+            page.resume_after.is_some() || told.len() == left.len(),
+            "{asked:?} {limits:?} after {last:?}"
+        );
+        assert!(
+            !(page.resume_after.is_some() && page.items.is_empty()),
+            "an empty page has no key to resume from"
+        );
         let mut bytes = 0;
         for (item, (_, value)) in page.items.iter().zip(&left) {
             let expected = (!asked.keys_only).then_some(*value);
@@ -308,7 +314,7 @@ impl Play {
         let node = self.random.random_range(self.nodes.all());
         let (router, freshness) = (self.nodes.router(node), Freshness::Linearizable);
         let found = Self::insist(async || {
-            router.batch_get(keys.clone(), most, freshness, within(PATIENCE)).await
+            router.read_keys(keys.clone(), most, freshness, within(PATIENCE)).await
         });
         match found.await {
             Ok(items) => {

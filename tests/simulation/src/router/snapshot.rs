@@ -18,20 +18,21 @@ impl Bench {
         self.router.snapshot(deadline()).await.expect("taken")
     }
 
-    async fn page_in(&self, query: &Query) -> Result<Page> {
-        self.router.page(query.clone(), PAGE, Freshness::Linearizable, deadline()).await
+    async fn page_in(&self, query: &Query) -> Result<ReadPage> {
+        self.router.read_page(query.clone(), PAGE, Freshness::Linearizable, deadline()).await
     }
 
     /// Reads all pages of `query`, and calls `between` after each page.
     async fn read(&self, mut query: Query, between: impl AsyncFn()) -> Vec<(String, String)> {
         let mut found = Vec::new();
         loop {
-            let Page { items, more } = self.page_in(&query).await.expect("it is kept");
+            let ReadPage { items, resume_after, .. } =
+                self.page_in(&query).await.expect("it is kept");
             let last = items.last().map(|item| item.key.clone());
             found.extend(items.into_iter().map(|item| {
                 (item.key.into_string(), item.value.map_or_default(|value| text(&value)))
             }));
-            let Some(last) = last.filter(|_| more) else { return found };
+            let Some(last) = last.filter(|_| resume_after.is_some()) else { return found };
             query = query.after(last.as_bytes());
             between().await;
         }
@@ -140,10 +141,18 @@ async fn many_keys_are_written_and_read_atomically() {
 
     let keys =
         || [&names[3], &names[1], &names[3]].map(|name| key(name)).into_iter().chain([key("no")]);
-    let found = bench.router.get_all(keys().collect(), 1 << 20, deadline()).await.expect("reads");
+    let found = bench
+        .router
+        .read_keys_atomically(keys().collect(), 1 << 20, deadline())
+        .await
+        .expect("reads");
     let found: Vec<_> = found.iter().map(|item| item.key.as_str()).collect();
     assert_eq!(found, ["k03", "k01", "k03"], "in the order of the request");
-    let error = bench.router.get_all(keys().collect(), 5, deadline()).await.expect_err("too much");
+    let error = bench
+        .router
+        .read_keys_atomically(keys().collect(), 5, deadline())
+        .await
+        .expect_err("too much");
     assert_eq!(error.reason(), Reason::LimitExceeded);
     let reverse = Query::new("", "", "", Direction::Reverse, true).expect("all keys");
     assert_eq!(reverse.snapshot(), None);

@@ -28,7 +28,8 @@ fn oldest_snapshots_end_when_flushed_memtables_exceed_the_limit() {
         for id in snapshots {
             let query = Asked { keys_only: true, ..Asked::all() }.query().within(id);
             let limits = PageLimits { items: 10, bytes: usize::MAX };
-            let page = router.page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
+            let page =
+                router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
             errors.push(page.err().map(|error| error.reason()));
         }
         assert_eq!(errors[..4], [Some(Reason::SnapshotGone); 4], "{errors:?}");

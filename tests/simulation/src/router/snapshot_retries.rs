@@ -23,8 +23,10 @@ async fn keys_after_a_late_request() -> usize {
 
     let query = Asked::all().query().within(snapshot.id);
     let limits = PageLimits { items: 10, bytes: usize::MAX };
-    let page =
-        nodes.router(late).page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
+    let page = nodes
+        .router(late)
+        .read_page(query, limits, Freshness::Linearizable, within(PATIENCE))
+        .await;
     nodes.end().await;
     page.expect("the view is kept").items.len()
 }

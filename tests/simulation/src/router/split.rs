@@ -97,10 +97,10 @@ impl Play {
         let found = self.ask(random, async |router: Router| {
             let query = Query::new("", "", "kept-", Direction::Forward, false)?;
             let limits = PageLimits { items: 100_000, bytes: usize::MAX };
-            router.page(query, limits, Freshness::Linearizable, within(limit)).await
+            router.read_page(query, limits, Freshness::Linearizable, within(limit)).await
         });
         let Ok(page) = found.await else { return };
-        let value = |item: Item| (item.key.into_string(), item.value.as_ref().map(text));
+        let value = |item: ReadItem| (item.key.into_string(), item.value.as_ref().map(text));
         let found: BTreeMap<_, _> = page.items.into_iter().map(value).collect();
         for (name, value) in expected {
             if found.get(&name) != Some(&Some(value)) {
@@ -119,7 +119,7 @@ impl Play {
         let kept = self.own.0.lock().clone();
         for (name, value) in kept {
             let found = self.ask(&mut random, async |router: Router| {
-                router.get(name.as_bytes(), Freshness::Linearizable, within(PATIENCE)).await
+                router.read_key(name.as_bytes(), Freshness::Linearizable, within(PATIENCE)).await
             });
             let found = found.await.map(|found| found.map(|document| text(&document.value)));
             if found.as_ref().ok() != Some(&Some(value)) {
@@ -227,8 +227,11 @@ fn split_is_unnoticed_by_callers() {
                         let begun = Instant::now();
                         let stored = router.put(put(&name, "1"), within(PATIENCE));
                         stored.expect("room").await.expect("stored");
-                        let found =
-                            router.get(name.as_bytes(), Freshness::Linearizable, within(PATIENCE));
+                        let found = router.read_key(
+                            name.as_bytes(),
+                            Freshness::Linearizable,
+                            within(PATIENCE),
+                        );
                         assert!(found.await.expect("reads").is_some(), "{name}");
                         assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
                         number += 1;
@@ -247,7 +250,8 @@ fn split_is_unnoticed_by_callers() {
             assert_eq!(again.expect("a retry"), first);
             let stored = router.batch_put(batch(), None, id("b"), within(PATIENCE));
             assert_eq!(stored.expect("room").await.expect("a retry"), 8);
-            let found = router.get(b"expiring", Freshness::Linearizable, within(PATIENCE)).await;
+            let found =
+                router.read_key(b"expiring", Freshness::Linearizable, within(PATIENCE)).await;
             let left = found.expect("reads").and_then(|it| it.ttl_seconds).expect("it expires");
             assert!((80..=100).contains(&left), "{left} s are left");
             let version = router.put(put("b0", "2"), within(PATIENCE)).expect("room").await;
@@ -280,13 +284,13 @@ fn answered_while_closed(seed: u64) -> usize {
             let all = Query::new("", "", "", Direction::Forward, false).expect("a range");
             let limits = PageLimits { items: 10, bytes: 1_000 };
             let (one, many, page) = (
-                router.get(b"k", fresh, within(MOMENT)).await,
-                router.batch_get(vec![key("k")], 1_000, fresh, within(MOMENT)).await,
-                router.page(all, limits, fresh, within(MOMENT)).await,
+                router.read_key(b"k", fresh, within(MOMENT)).await,
+                router.read_keys(vec![key("k")], 1_000, fresh, within(MOMENT)).await,
+                router.read_page(all, limits, fresh, within(MOMENT)).await,
             );
             answered +=
                 [one.is_ok(), many.is_ok(), page.is_ok()].map(usize::from).iter().sum::<usize>();
-            let stale = router.get(b"k", Freshness::Stale, within(MOMENT)).await;
+            let stale = router.read_key(b"k", Freshness::Stale, within(MOMENT)).await;
             assert!(stale.expect("it may be old").is_some());
         }
         let waiting = router.put(put("k", "2"), within(PATIENCE)).expect("room");
@@ -296,7 +300,7 @@ fn answered_while_closed(seed: u64) -> usize {
         assert!(matches!(kind, Kind::Unavailable | Kind::Unknown), "{kind:?}");
         step(Split::Begin { attempt: 2 }).await;
         waiting.await.expect("it has waited");
-        let found = routers[&2].get(b"k", Freshness::Linearizable, within(PATIENCE)).await;
+        let found = routers[&2].read_key(b"k", Freshness::Linearizable, within(PATIENCE)).await;
         assert_eq!(found.expect("reads").map(|document| text(&document.value)), Some("2".into()));
         play.cluster.end().await;
         answered

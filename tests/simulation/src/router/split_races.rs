@@ -51,7 +51,8 @@ impl Race {
 
     /// The distinct values that a snapshot read finds under the keys of `group`.
     async fn values(&self, node: usize, group: &str) -> BTreeSet<String> {
-        let items = self.router(node).get_all(keys(group), 1 << 20, within(PATIENCE)).await;
+        let items =
+            self.router(node).read_keys_atomically(keys(group), 1 << 20, within(PATIENCE)).await;
         items.expect("reads").iter().filter_map(|item| item.value.as_ref().map(text)).collect()
     }
 }
@@ -160,6 +161,6 @@ async fn batch_is_rejected_while_the_cluster_version_is_unknown() {
     let batch = Batch { entries, ttl: None, request_id: None };
     let stored = bench.router.put_batch(batch, atomicity, deadline()).expect("it is valid").await;
     assert_eq!(stored.expect_err("it is rejected").reason(), Reason::NotServing);
-    let found = bench.router.get_all(keys("k"), 1 << 20, deadline()).await;
+    let found = bench.router.read_keys_atomically(keys("k"), 1 << 20, deadline()).await;
     assert_eq!(found.expect("reads"), []);
 }

@@ -136,13 +136,15 @@ impl Play {
         let mut found = BTreeMap::new();
         loop {
             let page = self.ask(random, async |router: Router| {
-                router.page(query.clone(), limits, Freshness::Linearizable, within(limit)).await
+                router
+                    .read_page(query.clone(), limits, Freshness::Linearizable, within(limit))
+                    .await
             });
             // Give up on errors, because a node that holds part of the snapshot may be down.
-            let Ok(Page { items, more }) = page.await else { return };
+            let Ok(ReadPage { items, resume_after, .. }) = page.await else { return };
             let last = items.last().map(|item| item.key.clone());
             found.extend(items.into_iter().map(|item| (item.key.into_string(), item.value)));
-            let Some(last) = last.filter(|_| more) else { break };
+            let Some(last) = last.filter(|_| resume_after.is_some()) else { break };
             query = query.after(last.as_bytes());
             sleep(Duration::from_millis(random.random_range(0..20))).await;
         }
@@ -187,7 +189,7 @@ impl Play {
         for (key, by) in keys.into_iter().zip([-by, by]) {
             let limit = limit(random);
             let found = self.ask(random, async |router: Router| {
-                router.get(key.as_bytes(), Freshness::Linearizable, within(limit)).await
+                router.read_key(key.as_bytes(), Freshness::Linearizable, within(limit)).await
             });
             let Ok(Some(document)) = found.await else { return };
             let sum = (number(&document.value) + by).to_string();
@@ -232,7 +234,7 @@ impl Play {
         for (name, seen) in names.iter().zip(&mut seen) {
             let limit = limit(random);
             let found = self.ask(random, async |router: Router| {
-                router.get(name.as_bytes(), Freshness::Linearizable, within(limit)).await
+                router.read_key(name.as_bytes(), Freshness::Linearizable, within(limit)).await
             });
             let Ok(found) = found.await else { return };
             *seen = found.map_or(0, |document| number(&document.value));
@@ -357,7 +359,7 @@ impl Play {
         }
         for name in ["left", "right"] {
             let found = self.ask(&mut random, async |router: Router| {
-                router.get(name.as_bytes(), Freshness::Linearizable, within(PATIENCE)).await
+                router.read_key(name.as_bytes(), Freshness::Linearizable, within(PATIENCE)).await
             });
             let found = found.await.map(|found| found.map_or(0, |it| number(&it.value)));
             if found.as_ref().ok() != Some(&counted) {

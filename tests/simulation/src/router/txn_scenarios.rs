@@ -213,7 +213,7 @@ fn history_includes_a_committed_transaction_that_still_holds_its_lock() {
 fn snapshot_batch_get_is_atomic_when_the_commit_response_is_lost() {
     holds_unless(Bug::RereadAfterCommit, async |scenario| {
         let read = async |router: Router| {
-            router.get_all(scenario.keys().to_vec(), 1_000, within(PATIENCE)).await
+            router.read_keys_atomically(scenario.keys().to_vec(), 1_000, within(PATIENCE)).await
         };
         let items = scenario.with_lost_commit_response(read).await.expect("it reads");
         items[0].value == items[1].value
@@ -319,7 +319,8 @@ fn batch_that_expired_during_downtime_is_not_readable_from_version_4() {
             let query = Query::new("", "", elsewhere.as_str(), storage::Direction::Forward, false);
             let query = query.expect("a range").within(snapshot.id);
             let limits = PageLimits { items: 10, bytes: 1_000 };
-            let page = router.page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
+            let page =
+                router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
             assert_eq!(page.expect("it reads").items.len(), usize::from(is_readable));
             assert_eq!(scenario.get(elsewhere).await.is_some(), is_readable);
             scenario.nodes.end().await;
@@ -344,13 +345,14 @@ fn reads_show_the_ttl_of_a_locked_key() {
                 let query =
                     Query::new("", "", "", storage::Direction::Forward, false).expect("a range");
                 let limits = PageLimits { items: 10, bytes: 1_000 };
-                let page = router.page(query, limits, level, deadline).await.expect("it reads");
-                let batch = router.batch_get(keys.clone(), 1_000, level, deadline).await;
+                let page =
+                    router.read_page(query, limits, level, deadline).await.expect("it reads");
+                let batch = router.read_keys(keys.clone(), 1_000, level, deadline).await;
 
                 let items = page.items.into_iter().chain(batch.expect("it reads"));
                 let mut ttls: Vec<_> = items.map(|item| item.ttl_seconds).collect();
                 for key in &keys {
-                    let found = router.get(key.as_bytes(), level, deadline).await;
+                    let found = router.read_key(key.as_bytes(), level, deadline).await;
                     ttls.extend(found.expect("it reads").map(|document| document.ttl_seconds));
                 }
                 assert_eq!(ttls, [Some(100); 6], "{level:?}");
@@ -403,7 +405,8 @@ fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
         let query =
             Query::new("", "", "lease", storage::Direction::Forward, true).expect("a range");
         let (query, limits) = (query.within(snapshot.id), PageLimits { items: 10, bytes: 1_000 });
-        let page = scenario.router.page(query, limits, Freshness::Linearizable, within(PATIENCE));
+        let page =
+            scenario.router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE));
         let items = page.await.expect("it reads").items;
         assert!(scenario.get(&lease).await.is_some(), "the lock keeps the key");
         items.len() == 1
@@ -432,8 +435,10 @@ fn snapshot_is_causally_consistent() {
         let ((), snapshot) = futures::future::join(Box::pin(writes), Box::pin(taken)).await;
         let all = Query::new("", "", "", storage::Direction::Forward, false).expect("all keys");
         let (query, limits) = (all.within(snapshot.id), PageLimits { items: 2, bytes: 1 << 10 });
-        let page =
-            scenario.router.page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
+        let page = scenario
+            .router
+            .read_page(query, limits, Freshness::Linearizable, within(PATIENCE))
+            .await;
         let items = page.expect("it is kept").items;
         let number = |key: &Key| {
             let value = items.iter().find(|item| item.key == *key).and_then(|it| it.value.as_ref());

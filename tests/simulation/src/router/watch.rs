@@ -29,8 +29,8 @@ async fn watch(router: &Router, prefix: &str, start: Start<'_>) -> Result<Watche
     router.watch(below(prefix), false, start, deadline()).await
 }
 
-async fn next(watcher: &mut Watcher, router: &Router) -> Message {
-    let next = tokio::time::timeout(DEADLINE, watcher.next(router, None)).await;
+async fn next(watcher: &mut Watcher, router: &Router) -> WatchMessage {
+    let next = tokio::time::timeout(DEADLINE, next_message(watcher, router, None)).await;
     next.expect("in time").expect("the watch continues")
 }
 
@@ -152,8 +152,9 @@ async fn change_wakes_only_matching_watchers() {
         next(&mut watcher, &router).await;
         let woken = Arc::<AtomicU32>::default();
         wakes.push(Arc::clone(&woken));
-        let wait =
-            async move { watcher.next(&router, None).await.expect("the watch continues").events };
+        let wait = async move {
+            next_message(&mut watcher, &router, None).await.expect("the watch continues").events
+        };
         watching.push(tokio::spawn(counted(wait, woken)));
     }
     let counts = || wakes.iter().map(|woken| woken.load(Ordering::Relaxed)).collect::<Vec<_>>();
@@ -198,7 +199,9 @@ async fn quiet_watcher_stays_near_the_last_change() {
     let expected = format!("{}=1", quiet.as_str());
     assert_eq!(events(&mut watcher, router, 1).await.0, [expected]);
     change_others().await;
-    let message = watcher.next(router, Some(Instant::now())).await.expect("the watch continues");
+    let message = next_message(&mut watcher, router, Some(Instant::now()))
+        .await
+        .expect("the watch continues");
     let token = message.token.expect("it is asked for");
     drop((watcher, witness));
     bench.put(quiet.as_str(), "2").await;
@@ -224,7 +227,10 @@ fn watcher_on_a_partitioned_node_gets_an_error() {
             let mut watcher = watcher.await.expect("it begins");
             next(&mut watcher, router).await;
             nodes.cluster.network.isolate(node);
-            let told = tokio::time::timeout(Duration::from_secs(15), watcher.next(router, None));
+            let told = tokio::time::timeout(
+                Duration::from_secs(15),
+                next_message(&mut watcher, router, None),
+            );
             let error = told.await.expect("before the next token").expect_err("it may be behind");
             assert_eq!(error.kind(), crate::error::Kind::Unavailable, "{error}");
             nodes.cluster.network.heal();
@@ -293,7 +299,7 @@ async fn stalled_watchers_do_not_block_other_initial_scans() {
         watchers.push(watch(router, "a/", Start::State).await.expect("it begins"));
     }
     let mut stalled: Vec<_> =
-        watchers.iter_mut().map(|it| Box::pin(it.next(router, None))).collect();
+        watchers.iter_mut().map(|it| Box::pin(next_message(it, router, None))).collect();
     for next in &mut stalled {
         drop(futures::poll!(next));
     }

@@ -93,7 +93,7 @@ impl Play {
             let mut watcher = router.watch(filter, false, start, until).await?;
             let (mut counts, mut is_exact) = (mirror.counts.clone(), mirror.token.is_some());
             while Instant::now() < until {
-                let message = watcher.next(&router, Some(until)).await?;
+                let message = next_message(&mut watcher, &router, Some(until)).await?;
                 if message.reset {
                     (counts, is_exact) = (Counts::new(), false);
                 }
@@ -131,7 +131,7 @@ impl Play {
             self.follow(mirror, random).await;
             let stored = self.ask(random, async |router: Router| {
                 router
-                    .batch_get(self.pairs().concat(), 1 << 20, Freshness::Linearizable, deadline)
+                    .read_keys(self.pairs().concat(), 1 << 20, Freshness::Linearizable, deadline)
                     .await
             });
             let stored = stored.await.map(counts_of);
@@ -145,7 +145,7 @@ impl Play {
     }
 }
 
-fn counts_of(items: Vec<Item>) -> Counts {
+fn counts_of(items: Vec<ReadItem>) -> Counts {
     items.into_iter().map(|item| (item.key, count(&item.value.expect("a value")))).collect()
 }
 

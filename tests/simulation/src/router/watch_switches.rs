@@ -47,7 +47,8 @@ async fn receive(watcher: &mut Watcher, router: &Router, seconds: u64) -> Receiv
     let until = within(Duration::from_secs(seconds));
     let mut received = Received::default();
     while tokio::time::Instant::now() < until {
-        let message = watcher.next(router, Some(until)).await.expect("the watch continues");
+        let message =
+            next_message(watcher, router, Some(until)).await.expect("the watch continues");
         received.resets += usize::from(message.reset);
         received.scanned += message.state.len();
         received.events.extend(message.events.into_iter().map(|event| (event.key, event.version)));
@@ -73,7 +74,7 @@ fn watcher_of_1024_keys_gets_one_event_for_one_put_after_a_switch() {
             race.store(&keys("k", 1)).await;
             tokio::time::Instant::now()
         };
-        let (stored_at, message) = join(operator, watcher.next(&router, None)).await;
+        let (stored_at, message) = join(operator, next_message(&mut watcher, &router, None)).await;
         assert!(stored_at.elapsed() < Duration::from_millis(500), "no long poll delays the event");
 
         let message = message.expect("the watch continues");
@@ -207,7 +208,8 @@ fn scan_continues_across_a_switch_and_withholds_the_token() {
         let router = race.router(1);
         race.store(&keys("k", 1_024)).await;
         let mut watcher = watch(&router, "k", Start::State).await;
-        let mut scanned = watcher.next(&router, None).await.expect("a page").state.len();
+        let mut scanned =
+            next_message(&mut watcher, &router, None).await.expect("a page").state.len();
 
         race.store(&keys("k", 4)).await;
         race.reshard(1, 2).await;
@@ -216,7 +218,8 @@ fn scan_continues_across_a_switch_and_withholds_the_token() {
         let mut events = 0;
         let mut token = None;
         while token.is_none() {
-            let message = watcher.next(&router, None).await.expect("the watch continues");
+            let message =
+                next_message(&mut watcher, &router, None).await.expect("the watch continues");
             assert!(!message.reset);
             scanned += message.state.len();
             events += message.events.len();
@@ -260,7 +263,8 @@ fn watches_reset_once_for_each_switch_below_cluster_version_6() {
         let oldest = receive(&mut watcher, &router, 1).await.token;
 
         for shards in [2, 3] {
-            let ((), message) = join(race.reshard(1, shards), watcher.next(&router, None)).await;
+            let ((), message) =
+                join(race.reshard(1, shards), next_message(&mut watcher, &router, None)).await;
             assert!(message.expect("the watch continues").reset);
 
             let received = receive(&mut watcher, &router, 2).await;

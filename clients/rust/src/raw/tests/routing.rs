@@ -10,8 +10,8 @@ use tonic::Code;
 
 use super::fake::{FakeNode, Step};
 use super::{LONG, SHORT, config, eventually, get, put, skip};
+use crate::proto::v1::PutRequest;
 use crate::proto::v1::{Consistency, GetRequest, GetRingResponse, KeyGroups, RingNode, RingShard};
-use crate::proto::working::v1::PutRequest;
 use crate::raw::peer::Peer;
 use crate::raw::ring::{Ring, shard_of};
 use crate::raw::route::Routable as _;

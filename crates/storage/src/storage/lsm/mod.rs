@@ -82,4 +82,3 @@ pub use self::inspect::{
 };
 pub use self::options::{Compression, TableOptions};
 pub use self::settings::LsmOptions;
-pub use crate::compat::storage_lsm::*;

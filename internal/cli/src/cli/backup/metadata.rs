@@ -261,7 +261,7 @@ async fn send(
     client: &Client,
     request: &RestoreMetadataRequest,
 ) -> std::result::Result<RestoreMetadataResponse, Failure> {
-    client.restore_metadata_message(request).await
+    client.restore_metadata(request.clone()).await
 }
 
 async fn is_locked_out(client: &Client) -> bool {

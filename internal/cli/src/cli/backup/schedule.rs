@@ -15,8 +15,8 @@ use crate::cli::output::{Output, age, print_message};
 use crate::cluster;
 use crate::net::Client;
 use crate::proto::admin::{
-    BackupSchedule, ContinuousBackup, GetClusterSettingsResponse, ListBackupsRequest,
-    RunningBackup, SetContinuousBackupRequest, StartBackupRequest, UpdateClusterSettingsResponse,
+    BackupSchedule, ContinuousBackup, GetClusterSettingsRequest, ListBackupsRequest, RunningBackup,
+    SetContinuousBackupRequest, StartBackupRequest, UpdateClusterSettingsRequest,
 };
 
 /// The default interval between restore points, in seconds.
@@ -63,7 +63,7 @@ pub(in crate::cli) struct Schedule {
 impl Schedule {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.connection.client();
-        let current = client.get_cluster_settings_message::<GetClusterSettingsResponse>().await?;
+        let current = client.get_cluster_settings(GetClusterSettingsRequest {}).await?;
         let continuous = self.continuous_change(&client).await?;
 
         let mut writer = if_unchanged(&client, Some(current.revision))?;
@@ -95,7 +95,9 @@ impl Schedule {
         }
 
         if let Some(changed) = changed {
-            let updated: UpdateClusterSettingsResponse = writer.schedule_backups(changed).await?;
+            let request =
+                UpdateClusterSettingsRequest { backups: Some(changed), ..Default::default() };
+            let updated = writer.update_cluster_settings(request).await?;
             writer = if_unchanged(&client, Some(updated.revision))?;
             schedule = updated.settings.unwrap_or_default().backups.unwrap_or_default();
         }

@@ -75,7 +75,7 @@ impl Purge {
         } else {
             let key = self.key.unwrap_or_default();
             let request = PurgeHistoryRequest { key, ..PurgeHistoryRequest::default() };
-            client.purge_history(request.into_released()).await?.purged.into()
+            client.purge_history(request).await?.purged.into()
         };
 
         let text = format!("purged {}", count(purged, "past version", "past versions"));

@@ -167,9 +167,7 @@ fn outcomes_round_trip() {
 }
 
 #[test]
-fn resharding_has_a_fixed_encoding_that_the_released_decoders_reject() {
-    use crate::compat::commands as released;
-
+fn resharding_has_a_fixed_encoding() {
     let rows = vec![CopiedRow { key: "k".into(), value: Some("v".into()), lives_ms: Some(9) }];
     let rows = Reshard::Rows { attempt: 3, source: 4_095, number: 7, rows };
     let proposal = |command: &[u8]| {
@@ -189,7 +187,6 @@ fn resharding_has_a_fixed_encoding_that_the_released_decoders_reject() {
     ] {
         let commands = vec![Command::from(Change::Reshard(step))];
         assert_eq!(decode_proposal(&stored), Ok((Timestamp::from_millis(0), commands)));
-        assert!(stored.decode().is_err());
     }
 
     let source_out_of_range = proposal(&[12, 0, 2, 3, 0x80, 0x20, 7, 0]);
@@ -199,7 +196,6 @@ fn resharding_has_a_fixed_encoding_that_the_released_decoders_reject() {
         let outcomes = vec![outcome];
         assert_eq!(encode_outcomes(&outcomes)[..], [1, 1, tag]);
         assert_eq!(decode_outcomes(&[1, 1, tag]), Ok(outcomes));
-        assert!(released::decode_outcomes(&[1, 1, tag]).is_err());
     }
 }
 

@@ -21,7 +21,6 @@ pub use self::table::{AlarmDefinition, DEFINITIONS};
 pub use self::table::{AlarmSignals, ScheduledBackups};
 pub use self::trend::Trend;
 use super::Episode;
-pub use crate::compat::alarms::{AlarmInputs, ExtendedInputs, TABLE};
 
 /// How long a condition must be false before its alarm clears.
 const CLEAR_AFTER: Duration = Duration::from_secs(10);

@@ -130,7 +130,6 @@ use crate::raft::health::HealthTable;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
 use crate::raft::network::{AnnouncedCommit, Network};
-use crate::raft::responder::respond;
 use crate::raft::snapshot_transfers::SnapshotTransfers;
 use crate::raft::state::{ReplicaState, StateMachine};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
@@ -277,7 +276,7 @@ impl Replica {
             fs: Arc::clone(&settings.fs),
         };
 
-        let machine = StateMachine { state: Arc::clone(&state), respond };
+        let machine = StateMachine::new(Arc::clone(&state));
         let started = Instant::now();
         let config = settings.openraft(pristine)?;
         let raft = Raft::new(id, config, network.clone(), log.clone(), machine)

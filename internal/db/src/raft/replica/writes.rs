@@ -76,7 +76,7 @@ impl Replica {
                 // openraft's task had ended and never saw the entry.
                 return Err(AppendFailure::NotAppended);
             }
-            let Ok(EntryResult { result, outcomes, committed, ended }) = outcome.await else {
+            let Ok(EntryResult { result, committed, ended }) = outcome.await else {
                 return Err(AppendFailure::Lost(
                     "the shard's replica stopped on this node".to_owned(),
                 ));
@@ -86,7 +86,7 @@ impl Replica {
                 Ok(response) => {
                     let (index, committed) = committed.unwrap_or((response.log_id.index, ended));
                     let durable = log.durable_since(index).unwrap_or(committed);
-                    Ok((outcomes, EntryTimings::new(taken, durable, committed, ended)))
+                    Ok((response.data, EntryTimings::new(taken, durable, committed, ended)))
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => Err(AppendFailure::NotAppended),
                 Err(error) => Err(AppendFailure::Lost(error.to_string())),

@@ -53,9 +53,13 @@ const CHUNK_BYTES_MAX: usize = 1 << 20;
 
 /// Adapts a `ReplicaState` to openraft's state machine trait.
 pub struct StateMachine {
-    pub(crate) state: Arc<ReplicaState>,
-    /// Sends the outcomes of an applied entry to its proposer.
-    pub(crate) respond: fn(ApplyResponder<TypeConfig>, Outcomes),
+    state: Arc<ReplicaState>,
+}
+
+impl StateMachine {
+    pub const fn new(state: Arc<ReplicaState>) -> Self {
+        Self { state }
+    }
 }
 
 /// One or more entries that are applied together, each with the responder for its outcomes.
@@ -456,7 +460,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let answer = |waits: Option<ApplyResponder<TypeConfig>>, outcomes| {
             if let Some(waits) = waits {
-                (self.respond)(waits, outcomes);
+                waits.send(outcomes);
             }
         };
         self.state.apply(entries, answer).await

@@ -370,7 +370,7 @@ fn get_reports_the_remaining_ttl_and_put_without_ttl_clears_it() {
     let ttl = |key: &str| {
         bench
             .shard()
-            .get(&bench.read_handle(), key.as_bytes())
+            .read_key(&bench.read_handle(), key.as_bytes())
             .expect("reads")
             .expect("is there")
             .ttl_seconds
@@ -401,8 +401,10 @@ fn json_and_raw_values_round_trip_byte_for_byte() {
     }
     bench.reopen();
     for (number, value) in values.iter().enumerate() {
-        let found =
-            bench.shard().get(&bench.read_handle(), number.to_string().as_bytes()).expect("reads");
+        let found = bench
+            .shard()
+            .read_key(&bench.read_handle(), number.to_string().as_bytes())
+            .expect("reads");
         assert_eq!(found.expect("is there").value, *value);
     }
 }
@@ -431,16 +433,16 @@ fn reads_never_return_internal_rows() {
     assert_eq!(bench.shard().status().expect("is open").engine.keys, 4);
     // Internal rows cannot be reached through document keys.
     for name in [&b"v"[..], b"\0v", b"\0ra", b"ra"] {
-        assert_eq!(bench.shard().get(&bench.read_handle(), name).expect("reads"), None);
+        assert_eq!(bench.shard().read_key(&bench.read_handle(), name).expect("reads"), None);
     }
     let mut found = Vec::new();
-    let visit = &mut |position, document: Document| {
+    let visit = &mut |position, document: ReadDocument| {
         found.push((position, document.version));
         Ok(())
     };
     bench
         .shard()
-        .get_many(&bench.read_handle(), &[b"b", b"none", b"a", b"b"], visit)
+        .read_keys(&bench.read_handle(), &[b"b", b"none", b"a", b"b"], visit)
         .expect("reads");
     found.sort();
     assert_eq!(found, [(0, Version(2)), (2, Version(1)), (3, Version(2))]);
@@ -457,7 +459,7 @@ fn visitor_error_ends_get_many() {
     };
     let error = bench
         .shard()
-        .get_many(&bench.read_handle(), &[b"a", b"b", b"c"], visit)
+        .read_keys(&bench.read_handle(), &[b"a", b"b", b"c"], visit)
         .expect_err("was refused");
     assert_eq!((error.reason(), visited), (Reason::LimitExceeded, 1));
 }
@@ -474,11 +476,11 @@ fn malformed_rows_report_corruption_without_affecting_other_rows() {
     batch.put(&[&record::request_key(&RequestId::new("id").expect("an id"))], &[b"\x09"], None);
     engine.write(&batch, Durability::None).expect("writes");
     let corrupt = |error: Error| assert_eq!(error.reason(), Reason::Corruption, "{error}");
-    corrupt(bench.shard().get(&bench.read_handle(), b"a").expect_err("corrupt"));
+    corrupt(bench.shard().read_key(&bench.read_handle(), b"a").expect_err("corrupt"));
     corrupt(
         bench
             .shard()
-            .get_many(&bench.read_handle(), &[b"b", b"a"], &mut |_, _| Ok(()))
+            .read_keys(&bench.read_handle(), &[b"b", b"a"], &mut |_, _| Ok(()))
             .expect_err("corrupt"),
     );
     corrupt(

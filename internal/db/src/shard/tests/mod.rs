@@ -95,13 +95,14 @@ impl Bench {
 
     /// Returns the value under `key`, as text.
     fn text(&self, key: &str) -> Option<String> {
-        let document = self.shard().get(&self.read_handle(), key.as_bytes()).expect("reads")?;
+        let document =
+            self.shard().read_key(&self.read_handle(), key.as_bytes()).expect("reads")?;
         Some(String::from_utf8(document.value.bytes().to_vec()).expect("tests store text"))
     }
 
     fn version(&self, key: &str) -> Option<Version> {
         self.shard()
-            .get(&self.read_handle(), key.as_bytes())
+            .read_key(&self.read_handle(), key.as_bytes())
             .expect("reads")
             .map(|document| document.version)
     }

@@ -220,7 +220,6 @@ fn prepare_is_checked_and_finish_is_not() {
 fn participant_violation_rejects_only_its_branch_and_no_retry() {
     let shard = Shard::with_quota(ANY, ANY);
     let attempt = |id, branch| with_id("x", commit_with_violation(id, branch));
-    assert!(encode_proposal(NOW, [attempt(1, 0)].iter()).decode().is_err(), "not in 0.5.0");
 
     assert_eq!(shard.verdicts(&[attempt(1, 0)]), "-");
     assert_eq!(shard.version(&key("c/1")), None);

@@ -53,7 +53,10 @@ impl World {
 }
 
 fn open_directory(config: &Config) -> Result<DataDirectory, Error> {
-    DataDirectory::open(&RealFileSystem, &NodeSettings::from_config(config))
+    DataDirectory::open(
+        &RealFileSystem,
+        &NodeSettings { base: config.clone(), ..NodeSettings::default() },
+    )
 }
 
 /// Changes the configuration to that of a joining node.
@@ -366,7 +369,9 @@ fn a_damaged_identity_is_refused_wherever_it_is_damaged() {
 fn etcd_mode_is_recorded_with_the_cluster_and_excludes_older_releases() {
     let world = World::new().members(&["n1", "n2"]);
     let directory = world.directory.path();
-    let settings = NodeSettings::from_config(&world.config).in_etcd_mode().expect("no conflicts");
+    let settings = NodeSettings { base: world.config.clone(), ..NodeSettings::default() }
+        .in_etcd_mode()
+        .expect("no conflicts");
     let mut data = DataDirectory::open(&RealFileSystem, &settings).expect("new");
     assert!(!records_etcd_mode(&RealFileSystem, directory), "the node has no cluster yet");
 
@@ -418,8 +423,11 @@ fn only_a_recovered_directory_of_an_existing_cluster_ignores_its_member_list() {
             }
 
             let world = world.members(&["n1", "n2"]);
-            let settings =
-                NodeSettings { initial_state, ..NodeSettings::from_config(&world.config) };
+            let settings = NodeSettings {
+                initial_state,
+                base: world.config.clone(),
+                ..NodeSettings::default()
+            };
             let opened = DataDirectory::open(&RealFileSystem, &settings).expect("opens");
 
             let is_kept = is_recovered && initial_state == InitialState::Existing;
@@ -442,7 +450,7 @@ fn probation_ends_after_a_day_of_running_time_across_restarts() {
 #[test]
 fn restored_and_recovered_directories_have_no_probation() {
     let (restored, recovered) = (World::new(), World::new());
-    let settings = NodeSettings::from_config(&restored.config);
+    let settings = NodeSettings { base: restored.config.clone(), ..NodeSettings::default() };
     Identity::restored(&settings, None, false)
         .write(&RealFileSystem, restored.directory.path())
         .expect("writable");

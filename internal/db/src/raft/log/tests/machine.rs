@@ -7,7 +7,7 @@ use futures::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 
-use crate::compat::commands::Outcomes;
+use crate::raft::types::Outcomes;
 use crate::raft::types::{LeaderId, LogId, NodeName, ReplicaId, SnapshotMeta};
 use crate::raft::types::{StoredMembership, TypeConfig};
 

@@ -2,7 +2,7 @@
 //! arrive in openraft's response, as they do in an embedding program.
 
 use futures::future::join_all;
-use kvstore_internal_core::compat::commands::Outcome;
+use kvstore_internal_core::command::Outcome;
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -10,9 +10,9 @@ use super::super::super::log::{LogOptions, LogStore};
 use super::super::super::network::Network;
 use super::super::super::types::{NodeName, TypeConfig};
 use super::*;
-use crate::compat::commands::Outcomes;
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Transport};
+use crate::raft::types::Outcomes;
 
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,7 +1,5 @@
 //! The `kvstore-lock-ttl` response header of GetRing, from which clients take the default TTL of a
 //! lock. Only the server knows how long an election can block renewals.
-//!
-//! Released clients read this header. New values belong in fields of the response.
 
 use std::time::Duration;
 

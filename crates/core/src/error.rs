@@ -1,3 +1,0 @@
-//! Request errors.
-
-pub use kvstore_internal_core::error::{Error, Kind, Reason, Result};

@@ -1,3 +1,0 @@
-//! Released types, which convert to and from the working types.
-
-pub(crate) mod loaded;
