@@ -49,7 +49,7 @@ const SINGLE_MODULE_CRATES: [&str; 17] = [
 ];
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
-/// `lib.rs` and `prelude` are exempt.
+/// `lib.rs` is exempt.
 const RANKS: [(&str, u32); 42] = [
     ("etcd-snapshot", 0),
     ("histogram", 0),
@@ -333,7 +333,7 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
     let module = file.iter().nth(if has_layers { 3 } else { 1 });
     let module = module.and_then(|part| part.to_str()).expect("a relative path");
     let module = module.trim_end_matches(".rs");
-    if matches!(module, "lib" | "prelude") {
+    if module == "lib" {
         return;
     }
     let Some(own) = rank(module) else {

@@ -38,6 +38,8 @@
 //! | Test an application | [`TestServer`] |
 //! | Administer the cluster | [`raw::Client`] |
 
+#![warn(missing_docs)]
+
 mod api;
 mod endpoint;
 pub mod proto;

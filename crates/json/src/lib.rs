@@ -57,7 +57,6 @@ pub use error::{Cause, ParseError, PatchError};
 pub use field::Field;
 pub use field_test::{FieldTest, Test};
 pub use membership::MembershipTest;
-#[doc(hidden)]
 pub use parts::select_fields;
 pub use patch::{Limits, Patch, add};
 pub use pointer::{Pointer, elements, is_container, project, select};

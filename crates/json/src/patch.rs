@@ -53,7 +53,6 @@ impl Patch {
     }
 
     /// Estimates the memory that the parsed operations use in addition to the source text.
-    #[doc(hidden)]
     pub fn memory_bytes(&self) -> usize {
         let operations = self.operations.as_deref().unwrap_or_default();
         let pointers = operations.iter().flat_map(|op| iter::once(&op.path).chain(op.source()));

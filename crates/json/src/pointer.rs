@@ -42,7 +42,6 @@ impl Pointer {
     }
 
     /// Estimates the memory of the parsed pointer, which has an allocation for each step.
-    #[doc(hidden)]
     pub fn memory_bytes(&self) -> usize {
         2 * self.text.len() + self.tokens.len() * (size_of::<Token>() + size_of::<usize>())
     }

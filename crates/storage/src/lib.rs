@@ -13,7 +13,6 @@
 //! whose syncs block or fail, and the fuzz targets. Released binaries do not enable it.
 
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod storage;
 pub mod util;

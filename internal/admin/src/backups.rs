@@ -16,7 +16,6 @@ use crate::api::status;
 use crate::backup::{Agent, FilePart, PART_BYTES, ShardCheckpoint, copy, key_group_rule};
 use crate::cluster::{Capability, NodeName, TransitionError};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{
     BackupFile, BackupRevocations, BackupSchedule, BackupShard, BeginBackupRequest,
     BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse, CreateBackupResponse,

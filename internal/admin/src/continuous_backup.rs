@@ -5,7 +5,6 @@ use super::{AdminApi, CLUSTER, changes};
 use crate::access::Permission;
 use crate::api::admin::preconditions::Precondition;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::proto::admin::{
     GetContinuousBackupRequest, GetContinuousBackupResponse, SetContinuousBackupRequest,
     SetContinuousBackupResponse,

@@ -4,7 +4,6 @@ use super::handlers::Handler;
 use super::{AdminApi, CLUSTER, changes};
 use crate::api::admin::load::check_last_version;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::proto::admin::{
     EndMigrationRequest, EndMigrationResponse, GetEtcdModeResponse, VerifyMigrationRequest,
     VerifyMigrationResponse,

@@ -5,7 +5,6 @@ use super::{CLUSTER, etcd_events};
 use crate::access::{Permission, allow};
 use crate::error::{Error, Reason, Result};
 use crate::node::events::{Event, EventKind};
-use crate::prelude::*;
 use crate::proto::admin::{
     ClusterEvent, ListEventsRequest, ListEventsResponse, RecordRestoreRequest,
     RecordRestoreResponse,

@@ -14,7 +14,6 @@ use crate::api::memory::CallMemory;
 use crate::api::middleware::admin_call::{begin_change, describe_change};
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{
     AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, CompactRequest,
     CompactResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,

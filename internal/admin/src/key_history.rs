@@ -8,7 +8,6 @@ use crate::api::kv::validate;
 use crate::cluster::Capability;
 use crate::command::etcd::{Record, Revision};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{
     GetKeyHistoryRequest, GetKeyHistoryResponse, GetKeyspaceRequest, GetKeyspaceResponse, KeyChange,
 };

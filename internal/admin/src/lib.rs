@@ -16,8 +16,6 @@
 //! * `overview`: the status of this node, and the lists of nodes and shards.
 //! * `pending_split`: the countdown, recommendation, postponement and prediction of a resharding.
 
-#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
-
 mod backups;
 mod certificates;
 mod continuous_backup;
@@ -33,7 +31,6 @@ mod observe;
 mod overview;
 mod passwords;
 mod pending_split;
-pub mod prelude;
 mod routes;
 mod service;
 mod settings;
@@ -85,17 +82,14 @@ pub struct AdminApi {
     operations: Arc<Operations>,
 }
 
-#[easy_ext::ext(AdminApiExt)]
-pub impl AdminApi {
+impl AdminApi {
     /// Creates the service for the node of `api`.
-    fn for_api(api: Api, operations: Operations) -> Self {
+    pub fn for_api(api: Api, operations: Operations) -> Self {
         let admin = Self { api, operations: Arc::new(operations) };
         admin.operations.observer.inspector().attach(&admin);
         admin
     }
-}
 
-impl AdminApi {
     /// Returns the health of the node.
     fn health(&self) -> Arc<Health> {
         Arc::clone(&self.operations.health)

@@ -10,10 +10,9 @@ use crate::api::admin::member::Member;
 use crate::api::call::Call;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
-use crate::cluster::{Capability, ClusterState, ClusterStateLeaderZonesExt as _, NodeName};
+use crate::cluster::{Capability, ClusterState, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::proto::admin::{
     CancelSplitRequest, CancelSplitResponse, CordonNodeRequest, CordonNodeResponse,
     GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, PredictHistoryRequest,

@@ -27,7 +27,6 @@ use super::inspect::peer::Inspector;
 use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::peers::RequestHandler;
-use crate::prelude::*;
 use crate::proto::admin::{Alarm, NodeEncryption, NodeFigures, ObserveResponse, SilentNode};
 use crate::raft::ask::AskKind;
 use crate::telemetry::{self, Observation};
@@ -193,26 +192,23 @@ impl Observer {
         let answers = join_all(asked).await;
         merge(std::iter::once(Ok(self.here.response())).chain(answers))
     }
-}
 
-#[easy_ext::ext(ObserverExt)]
-pub impl Observer {
     /// Returns this node's metrics history.
-    fn history(&self) -> &MetricsHistory {
+    pub fn history(&self) -> &MetricsHistory {
         &self.inspector.history
     }
 
     /// Replaces this node's state of encryption at rest, and fills in the node's id.
-    fn note_encryption(&self, mut state: NodeEncryption) {
+    pub fn note_encryption(&self, mut state: NodeEncryption) {
         state.node.clone_from(&self.here.node);
         self.inspector.encryption.store(Some(Arc::new(state)));
     }
 
-    fn observe_handler(&self) -> Arc<dyn RequestHandler> {
+    pub fn observe_handler(&self) -> Arc<dyn RequestHandler> {
         Arc::new(self.here.clone())
     }
 
-    fn inspect_handler(&self) -> Arc<dyn RequestHandler> {
+    pub fn inspect_handler(&self) -> Arc<dyn RequestHandler> {
         Arc::new(InspectServer(Arc::clone(&self.inspector)))
     }
 }

@@ -9,7 +9,6 @@ use super::{AdminApi, Operations, split};
 use crate::access::Grant;
 use crate::api::admin::member::SPLITTING;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::proto::admin::{ListNodesResponse, ListShardsResponse, Shard, StatusResponse};
 use crate::telemetry::Status::Up;
 use crate::util::time::{Clock as _, SystemClock};

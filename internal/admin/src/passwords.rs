@@ -2,7 +2,7 @@
 
 use super::AdminApi;
 use super::handlers::Handler;
-use crate::access::{ChangeRecord, DocumentPasswordsExt as _, check_password_hash};
+use crate::access::{ChangeRecord, check_password_hash};
 use crate::api::admin::cluster::UserMutation;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{

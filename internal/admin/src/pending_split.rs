@@ -11,7 +11,6 @@ use crate::backup::key_group_rule;
 use crate::cluster::{ClusterState, SplitRequest};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Countdown, DiskNeed, Node, SplitPrediction};
-use crate::prelude::*;
 use crate::proto::admin::{
     PendingSplit, PostponeSplitRequest, PostponeSplitResponse, PredictSplitRequest,
     PredictSplitResponse, PredictedShard, ShardRecommendation, SplitDiskSpace,

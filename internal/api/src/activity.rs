@@ -18,7 +18,6 @@ use xxhash_rust::xxh64::xxh64;
 
 use crate::proto::v1::{Activity, GetActivityResponse};
 use crate::telemetry::Subject;
-use crate::telemetry::slow::SubjectExt as _;
 
 /// A report covers the current window and the one before it.
 const WINDOW: Duration = Duration::from_secs(10);

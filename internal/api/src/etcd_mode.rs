@@ -4,10 +4,9 @@
 //! from that cluster. The mode is therefore entered once, at any time, and never left.
 
 use super::Api;
-use crate::cluster::{EtcdMembers as _, Incarnation, NodeName, NodeRecord};
+use crate::cluster::{Incarnation, NodeName, NodeRecord};
 use crate::config::EtcdSettings;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::types::RequestLimits;
 
 /// What changes when the API enters etcd mode.

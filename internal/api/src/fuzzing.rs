@@ -170,9 +170,7 @@ mod tests {
     use rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::access::{
-        CertificateId, ChangeRecord, DocumentCertificatesExt as _, Revocation, Role, UserChange,
-    };
+    use crate::access::{CertificateId, ChangeRecord, Revocation, Role, UserChange};
     use crate::net::tls::{Authority, Subject};
 
     fn documents() -> Vec<Vec<u8>> {

@@ -22,7 +22,6 @@
 //! because a proposed write is owned by its shard.
 
 #![allow(
-    missing_docs,
     clippy::return_self_not_must_use,
     reason = "most items are public only for the other internal crates"
 )]
@@ -36,7 +35,6 @@ mod elements;
 pub mod etcd;
 mod etcd_mode;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 pub mod grpc;
 mod http;
@@ -46,7 +44,6 @@ mod lock_ttl;
 pub mod memory;
 pub mod middleware;
 pub mod operations;
-pub mod prelude;
 pub mod readiness;
 pub mod rest;
 pub mod status;
@@ -98,7 +95,6 @@ use crate::access::{Access, Caller, Grant, Protected};
 use crate::budget::Budget;
 use crate::error::{Error, Reason, Result};
 use crate::node::events::EventQueue;
-use crate::prelude::*;
 use crate::router::Router;
 use crate::telemetry::{Metrics, SlowList};
 use crate::types::RequestLimits;
@@ -125,10 +121,9 @@ pub struct NodeContext {
     pub forbids_plaintext_backups: bool,
 }
 
-#[easy_ext::ext(NodeContextExt)]
-pub impl NodeContext {
+impl NodeContext {
     /// Returns the disk usage of the data directory. Performs blocking I/O.
-    fn disk_bytes(&self) -> u64 {
+    pub fn disk_bytes(&self) -> u64 {
         self.data.as_deref().map_or(0, crate::util::fs::disk_usage)
     }
 }

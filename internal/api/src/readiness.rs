@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use crate::cluster::{ClusterState, NodeName, Shard as ShardPlaces};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::raft::{CatchUp, Leadership, Replica};
 

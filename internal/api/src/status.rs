@@ -33,7 +33,7 @@ use tonic::Code;
 use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::access::KEY_HASH;
-use crate::error::{Cause, Error, ErrorExt as _, Kind, Reason};
+use crate::error::{Cause, Error, Kind, Reason};
 use crate::telemetry::traces::{TraceId, current};
 
 /// `ErrorInfo.domain` of every error of this server.

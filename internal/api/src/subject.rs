@@ -3,7 +3,6 @@
 use super::call::Call;
 use crate::access::{Caller, SharedIdentity};
 use crate::telemetry::Subject;
-use crate::telemetry::slow::SubjectExt as _;
 
 /// The keys and the user of a call.
 pub(super) struct CallSubject {

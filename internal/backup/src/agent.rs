@@ -35,7 +35,6 @@ use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Admission, Node, PAUSE_MAX, pause_writes};
 use crate::peers::RequestHandler;
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::blocking::{blocking, wait_while};
 use crate::raft::files::remove_files;
@@ -607,26 +606,23 @@ impl Agent {
     ) -> Result<T> {
         from_json(&self.ask(node, question).await?)
     }
-}
 
-#[easy_ext::ext(AgentExt)]
-pub impl Agent {
     /// Returns the node, or `None` until it has joined its cluster.
-    fn local_node(&self) -> Option<&Node> {
+    pub fn local_node(&self) -> Option<&Node> {
         self.0.node.get().map(Arc::as_ref)
     }
 
     /// Returns the file system through which the engines write their checkpoints.
-    fn file_system(&self) -> &Arc<dyn FileSystem> {
+    pub fn file_system(&self) -> &Arc<dyn FileSystem> {
         &self.0.fs
     }
 
-    fn etcd_history_bytes(&self) -> u64 {
+    pub fn etcd_history_bytes(&self) -> u64 {
         self.0.etcd_history_bytes.load(Ordering::Relaxed)
     }
 
     /// Makes `node` verify an SSTable of a checkpoint, and replace the replica if it is corrupt.
-    async fn verify_file(
+    pub async fn verify_file(
         &self,
         node: &NodeName,
         run: Uuid,
@@ -641,7 +637,7 @@ pub impl Agent {
         self.ask_for(node, BackupRequest::Verify { run, shard, file }).await
     }
 
-    fn limit_etcd_history(&self, bytes: u64) {
+    pub fn limit_etcd_history(&self, bytes: u64) {
         self.0.etcd_history_bytes.store(bytes, Ordering::Relaxed);
     }
 }

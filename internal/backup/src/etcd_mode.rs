@@ -14,7 +14,6 @@ use super::prepared::VerifiedBackup;
 use super::restore::{joined, read};
 use crate::error::{Error, Reason, Result};
 use crate::net::{Client, Failure};
-use crate::prelude::*;
 use crate::proto::admin::{GetEtcdModeRequest, GetEtcdModeResponse};
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::record::HISTORY;

@@ -12,7 +12,6 @@ use super::source::{Source, Trigger};
 use super::tests::Play;
 use super::{BackupTarget, Consistency, Progress, VerifiedBackup, list};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress};
-use crate::cluster::{IndexCatalog, IndexDefinition, IndexPatternExt as _};
+use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::error::{Error, Reason, Result};
 use crate::net::Client;
 use crate::proto::v1::CreateIndexRequest;

@@ -16,7 +16,6 @@ use super::node_target::{unusable, without_credentials};
 use super::rpc::BackupRequest;
 use crate::cluster::{BackupJob, ClusterState};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{BackupFailure, ListBackupsResponse, RunningBackup, StartBackupResponse};
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -66,13 +65,10 @@ impl Agent {
             total_bytes: copied.total,
         }
     }
-}
 
-#[easy_ext::ext(AgentJobExt)]
-pub impl Agent {
     /// Starts a manual backup on this node, or returns the running backup. Calls `authorize` just
     /// before the change, because the checks can take seconds. Needs `Capability::BackupJobs`.
-    async fn start_job(
+    pub async fn start_job(
         &self,
         authorize: impl FnOnce() -> Result<()>,
     ) -> Result<StartBackupResponse> {
@@ -101,7 +97,7 @@ pub impl Agent {
 
     /// Returns a page of the backups in this node's target and the status of the jobs, without the
     /// schedule.
-    async fn list_backups(&self, limit: usize, token: String) -> Result<ListBackupsResponse> {
+    pub async fn list_backups(&self, limit: usize, token: String) -> Result<ListBackupsResponse> {
         let (node, settings) = (self.node()?, self.target_settings()?);
         // Catch up, so that a client sees the job that it has just started through another node.
         let _ = timeout(CONFIRM_TIMEOUT, node.meta().confirmed()).await;

@@ -33,12 +33,6 @@
 //! Those crates are unoptimized, and an `async fn` is compiled in the crate that awaits it. Functions
 //! that process every row are therefore synchronous, or return boxed futures.
 
-#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
-#![allow(
-    async_fn_in_trait,
-    reason = "each extension trait has one implementation, so callers see that its futures are `Send`"
-)]
-
 mod agent;
 mod aging;
 mod catalog;
@@ -66,7 +60,6 @@ mod node_target;
 mod ownership;
 mod parts;
 pub mod points;
-pub mod prelude;
 mod prepared;
 mod prune;
 mod quotas;
@@ -112,10 +105,9 @@ pub use self::live_restore::{ConflictPolicy, PrefixRestore, restore_part};
 pub use self::live_restore::{LiveRestore, RestorePlan};
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::load_etcd::record_digest;
-pub use self::manifest::{BackupManifest, BackupManifestExt};
+pub use self::manifest::BackupManifest;
 pub use self::parts::loaded_etcd_row;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub use self::points::fuzzing;
 pub use self::prepared::read_manifest;
 pub use self::prepared::{

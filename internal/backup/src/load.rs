@@ -30,13 +30,10 @@ use super::agent::{Agent, RestoreState};
 use super::leases::check_version;
 use super::load_etcd::check_etcd_document;
 use super::rpc::BackupRequest;
-use crate::cluster::{
-    Capability, ClusterState, ClusterStateHistoryExt as _, KeyGroups, VersionGate as _, slice_of,
-};
+use crate::cluster::{Capability, ClusterState, KeyGroups, VersionGate as _, slice_of};
 use crate::command::{CopiedRow, Split, TtlSeconds, lease_hash};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::proto::admin::{LoadedLease, LoadedRequestId};
 use crate::raft::state::{revision_floor, version_floor};
 use crate::state_machine::record::{document_key, document_row};
@@ -304,12 +301,9 @@ impl Agent {
             async |shard: &u32| self.route(*shard)?.take_step(step.clone(), STEP_TIMEOUT).await;
         try_join_all(shards.iter().map(take)).await.map(drop)
     }
-}
 
-#[easy_ext::ext(AgentLoadExt)]
-pub impl Agent {
     /// Like [`Agent::load`], for documents that may be leased, and for leases.
-    async fn load_with_leases(
+    pub async fn load_with_leases(
         &self,
         run: u64,
         slice: u32,
@@ -353,7 +347,7 @@ pub impl Agent {
     ///
     /// Loading request ids does not require a cluster version upgrade, because it reuses the Raft
     /// command that copies request ids during a shard split.
-    async fn load_request_ids(
+    pub async fn load_request_ids(
         &self,
         run: u64,
         slice: u32,
@@ -382,12 +376,12 @@ pub impl Agent {
     }
 
     /// The cluster's key group rule, once this node knows that the cluster is split.
-    fn key_groups(&self) -> Option<KeyGroups> {
+    pub fn key_groups(&self) -> Option<KeyGroups> {
         self.node().ok()?.key_groups()
     }
 
     /// True unless the cluster is known to have neither leases nor leased keys.
-    async fn may_have_leases(&self) -> bool {
+    pub async fn may_have_leases(&self) -> bool {
         if self.node().is_ok_and(|node| !node.has_capability(Capability::Leases)) {
             return false;
         }

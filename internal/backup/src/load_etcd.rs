@@ -15,7 +15,6 @@ use crate::cluster::{Capability, VersionGate as _};
 use crate::command::etcd::{Record, RecordMeta, Revision, etcd_key, is_etcd_key};
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::state::revision_floor;
 use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::leases::rows::lease_key;
@@ -182,17 +181,14 @@ impl Agent {
             }
         }
     }
-}
 
-#[easy_ext::ext(AgentLoadEtcdExt)]
-pub impl Agent {
     /// Loads part `number` of a restore, which deletes `deleted` and then stores `records`.
     /// Idempotent.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION in an ordinary cluster, and if another restore has begun.
-    async fn load_etcd(
+    pub async fn load_etcd(
         &self,
         run: u64,
         number: u64,
@@ -218,7 +214,7 @@ pub impl Agent {
     /// Loads part `number` of a migration, which trims the replayed history towards
     /// `retained_bytes` and appends `writes`. Returns that history's first and last revision.
     /// Idempotent.
-    async fn replay_etcd(
+    pub async fn replay_etcd(
         &self,
         run: u64,
         number: u64,
@@ -241,7 +237,7 @@ pub impl Agent {
     }
 
     /// Returns the state of the cluster, or `None` for an ordinary cluster.
-    async fn etcd_target(&self) -> Result<Option<EtcdTarget>> {
+    pub async fn etcd_target(&self) -> Result<Option<EtcdTarget>> {
         if !self.node()?.is_etcd_mode() {
             return Ok(None);
         }
@@ -256,7 +252,7 @@ pub impl Agent {
     }
 
     /// Reads the documents that the migration `run` has loaded.
-    async fn migration_census(&self, run: u64) -> Result<DocumentCensus> {
+    pub async fn migration_census(&self, run: u64) -> Result<DocumentCensus> {
         let (shard, state) = self.migration_state(run).await?;
         self.take_census(shard, &state).await
     }
@@ -268,7 +264,7 @@ pub impl Agent {
     ///
     /// FAILED_PRECONDITION if the cluster has already used that revision, a loaded key has a later
     /// revision, or another restore has begun.
-    async fn finish_migration(
+    pub async fn finish_migration(
         &self,
         run: u64,
         mut revision: Revision,
@@ -313,7 +309,7 @@ pub impl Agent {
 
     /// Discards the loaded rows, and opens the cluster. Does not jump to the version floor, which
     /// would rule out another migration, and is unnecessary because no client has seen the rows.
-    async fn abort_migration(&self, run: u64) -> Result<()> {
+    pub async fn abort_migration(&self, run: u64) -> Result<()> {
         let shards = [self.etcd_shard()?];
         let attempt = self.discard_rows(&shards, run).await?;
         self.step_all(&shards, &Split::Serve { attempt, last_version: Version::ABSENT }).await

@@ -7,12 +7,11 @@ use super::agent::Agent;
 use super::load::STEP_TIMEOUT;
 use crate::cluster::history_time::TimeRecords;
 use crate::cluster::{
-    Capability, ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits,
-    KeyPattern, KeyScope, TransitionError, VersionGate as _,
+    Capability, ClusterState, HistoryCatalog, HistoryLimits, KeyPattern, KeyScope, TransitionError,
+    VersionGate as _,
 };
 use crate::command::{Command, CopiedRow, KeyHistoryCommand};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord};
 use crate::state_machine::copied_history;
 use crate::state_machine::key_history::rows::HistoryRowKey;
@@ -64,12 +63,9 @@ impl Agent {
         };
         self.node()?.meta().change(restart).await
     }
-}
 
-#[easy_ext::ext(AgentLoadHistoryExt)]
-pub impl Agent {
     /// Like [`Agent::load`], for timelines and versions.
-    async fn load_history(
+    pub async fn load_history(
         &self,
         run: u64,
         slice: u32,
@@ -84,7 +80,7 @@ pub impl Agent {
     }
 
     /// Creates a backup's policies, and waits until all shards have them. Idempotent.
-    async fn load_history_policies(&self, request: &LoadHistoryPoliciesRequest) -> Result<()> {
+    pub async fn load_history_policies(&self, request: &LoadHistoryPoliciesRequest) -> Result<()> {
         let run = request.run;
         let times = time_records(&request.time_records, self.node()?.cluster_time())?;
         let scopes = request.policies.iter().map(|policy| Ok((scope_of(policy)?, policy)));

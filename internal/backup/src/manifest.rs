@@ -142,20 +142,17 @@ pub(super) fn path_of(name: &str) -> String {
     format!("backups/{name}.json")
 }
 
-#[easy_ext::ext(BackupManifestExt)]
-pub impl BackupManifest {
+impl BackupManifest {
     /// Returns the cluster settings that the backup saved, if any.
-    fn settings(&self) -> Option<&SavedSettings> {
+    pub fn settings(&self) -> Option<&SavedSettings> {
         self.settings.as_ref()
     }
 
     /// True if the cluster ran in etcd mode.
-    fn is_etcd_mode(&self) -> bool {
+    pub fn is_etcd_mode(&self) -> bool {
         self.etcd
     }
-}
 
-impl BackupManifest {
     /// Creates the manifest of a new backup.
     pub(super) fn new(
         (cluster, engine): (Uuid, String),

@@ -30,12 +30,11 @@ use super::source::{Source, Trigger};
 use super::target::Retries;
 use super::{BackupError, BackupManifest, BackupTarget, Progress as _};
 use crate::cluster::{
-    BackupJob, BackupPlan, BaseRecords as _, Capability, ClusterState, CompletedBackup,
-    ContinuousBackup, VersionGate as _,
+    BackupJob, BackupPlan, Capability, ClusterState, CompletedBackup, ContinuousBackup,
+    VersionGate as _,
 };
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Interval between checks of the schedule.

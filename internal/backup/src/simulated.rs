@@ -16,12 +16,10 @@ use super::{
     Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes, key_history, quotas,
 };
 use crate::cluster::{
-    Capability, ClusterState, ClusterStateQuotasExt as _, HistoryCatalog, IndexDefinition,
-    KeyGroups, Quota, ShardLayout,
+    Capability, ClusterState, HistoryCatalog, IndexDefinition, KeyGroups, Quota, ShardLayout,
 };
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::{Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedRow};
 use crate::storage::Checkpoint;

@@ -18,7 +18,6 @@ use crate::access::Document;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::net::{BackupFile, Client};
-use crate::prelude::*;
 use crate::proto::admin::{
     BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
     VerifyBackupFileRequest,

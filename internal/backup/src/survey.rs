@@ -11,7 +11,6 @@ use super::agent::Agent;
 use super::rpc::BackupRequest;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 
 /// A node's report about one of its replicas.

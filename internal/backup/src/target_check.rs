@@ -18,7 +18,6 @@ use super::rpc::BackupRequest;
 use super::target::{Depth, Retries};
 use crate::cluster::{Capability, ClusterState, NodeName, RetentionPolicy, VersionGate as _};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 
 /// Timeout of one step on one node.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -95,17 +94,14 @@ impl Agent {
             Err(unusable(format!("kvstore.backup.url did not respond within {PROBE_TIMEOUT:?}")))
         })
     }
-}
 
-#[easy_ext::ext(AgentTargetCheckExt)]
-pub impl Agent {
     /// Checks that every healthy node can write scheduled backups to the same target. Below cluster
     /// version 3, checks only this node.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION with the first node that cannot, and the cause.
-    async fn check_target(&self) -> Result<()> {
+    pub async fn check_target(&self) -> Result<()> {
         let (local, id) = (self.node()?, Uuid::new_v4());
         let mut nodes = vec![local.name().clone()];
         if local.has_capability(Capability::BackupChecks) {
@@ -123,7 +119,7 @@ pub impl Agent {
     }
 
     /// Returns the error with which a change of the schedule would reject this interval.
-    fn check_interval(&self, every_seconds: u32) -> Result<()> {
+    pub fn check_interval(&self, every_seconds: u32) -> Result<()> {
         let state = self.node()?.meta().state();
         let state = state.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))?;
         let scheduled =

@@ -25,7 +25,6 @@ use crate::command::{Change, Command, Outcome};
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::RequestHandler;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::{Cluster, Shape, disturb, shape, simulate, wait};
 use crate::state_machine::StoredRow;

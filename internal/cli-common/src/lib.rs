@@ -1,7 +1,6 @@
 //! What the commands of kvstore share: options, errors and output formats.
 
 #![allow(
-    missing_docs,
     clippy::return_self_not_must_use,
     reason = "most items are public only for the other internal crates"
 )]

@@ -1,8 +1,6 @@
 //! Configuration loading: merges files, environment variables and command-line options into one
 //! typed [`NodeSettings`].
 //!
-//! This crate is internal to kvstore. Use it through the `kvstore` crate.
-//!
 //! The layers are, from lowest to highest precedence: defaults, `application.yml`,
 //! `application-{profile}.yml`, environment variables, `SPRING_APPLICATION_JSON`, `--set`, and
 //! options such as `--port`. Files are located, ordered and parsed as in Spring Boot 3, so that
@@ -42,7 +40,6 @@ mod settings;
 mod table;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod traces;
 mod value;
 mod volume;
@@ -51,7 +48,6 @@ mod yaml;
 use kvstore_internal_core::cluster;
 use kvstore_storage::util;
 
-#[doc(hidden)]
 pub use cgroups::cores;
 pub use etcd::EtcdSettings;
 pub use keys::Key;

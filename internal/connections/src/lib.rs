@@ -2,7 +2,6 @@
 //! requests for JWT keys and trace export. `kvstore-internal-peers` has the connections to peers.
 
 #![allow(
-    missing_docs,
     clippy::new_without_default,
     reason = "most items are public only for the other internal crates"
 )]
@@ -21,7 +20,6 @@ pub mod traces;
 pub mod workers;
 
 use kvstore_internal_api as api;
-use kvstore_internal_api::prelude;
 use kvstore_internal_config as config;
 #[cfg(test)]
 use kvstore_internal_core::cluster;

@@ -54,9 +54,7 @@ use self::key_source::KeySource;
 use self::rejections::RejectionLog;
 use self::saved_state::SavedState;
 use super::connection::close_lingering;
-use crate::access::{
-    Access, COMMON_NAME_PREFIX, Certificate, Connection, ConnectionExt as _, LastToken, Secrets,
-};
+use crate::access::{Access, COMMON_NAME_PREFIX, Certificate, Connection, LastToken, Secrets};
 use crate::api::{CertificateExpiry, ClientCertificate, certificate_id};
 use crate::config::{ClientCertificates, NodeSettings};
 use crate::net::tls::{

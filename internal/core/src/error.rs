@@ -9,7 +9,7 @@ mod cause;
 use std::fmt;
 use std::time::Duration;
 
-pub use self::cause::{Cause, ErrorExt};
+pub use self::cause::Cause;
 use crate::{storage, wal};
 
 /// The result type used by every layer above the storage engines.
@@ -136,7 +136,6 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons, in order.
-    #[doc(hidden)]
     pub const ALL: [Self; 41] = [
         Self::KeyNotFound,
         Self::InvalidKey,
@@ -229,7 +228,6 @@ impl Reason {
     }
 
     /// Returns the description of this reason in the generated error documentation.
-    #[doc(hidden)]
     pub const fn description(self) -> &'static str {
         match self {
             Self::KeyNotFound => "The key does not exist or has expired.",
@@ -292,7 +290,6 @@ impl Reason {
 
     /// Returns advice on whether and how a client should retry, for the generated error
     /// documentation.
-    #[doc(hidden)]
     pub const fn retry_advice(self) -> &'static str {
         match (self, self.kind()) {
             (Self::TokenExpired, _) => "Read the current state again, and watch from there.",

@@ -1,13 +1,10 @@
 //! Types and pure logic shared by all layers of kvstore: keys, errors, commands, cluster state,
 //! access control and telemetry. This crate depends on neither Raft nor gRPC.
-//!
-//! The crate is internal. Applications use these modules through the `kvstore` crate.
 
 pub mod access;
 pub mod cluster;
 pub mod command;
 pub mod error;
-#[doc(hidden)]
 pub mod operations;
 pub mod telemetry;
 pub mod ticket;

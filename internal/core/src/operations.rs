@@ -12,7 +12,6 @@
 /// 4. For a unary RPC that sessions offer, how a session starts it. An `eager` handler proposes its
 ///    write before it returns its future, and a `lazy` handler is called when it is first polled.
 ///    For a streaming RPC, the name of its stream type in the service's trait.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! operation_table {
     ($generate:ident) => {

@@ -108,7 +108,6 @@ impl fmt::Display for Version {
 }
 
 /// Identifies a lease. Granted ids are random numbers of 63 bits.
-#[doc(hidden)]
 pub type LeaseId = std::num::NonZeroU64;
 
 /// Maximum number of shards in a layout.
@@ -133,29 +132,23 @@ static UNSPLIT: OnceLock<ShardId> = OnceLock::new();
 impl ShardId {
     /// Declares that this id is the unsplit shard, which is shown to users as shard 0. The setting
     /// is process-wide, so only a process that runs a single node may call this.
-    #[doc(hidden)]
     pub fn declare_unsplit(self) {
         let _ = UNSPLIT.set(self);
     }
 
     /// Returns the number that `kvstore shard list` shows for this shard.
-    #[doc(hidden)]
     pub fn public_number(self) -> u32 {
         if UNSPLIT.get() == Some(&self) { 0 } else { self.position() }
     }
-}
 
-/// The methods of `ShardId` that are not released API.
-#[easy_ext::ext(ShardIdExt)]
-pub impl ShardId {
     /// Returns the generation of the shard's layout.
-    fn generation(self) -> u32 {
+    pub fn generation(self) -> u32 {
         self.0 / GENERATION_STRIDE
     }
 
     /// Returns the shard's position in its generation. For the initial shard, that is the configured
     /// shard count instead of 0.
-    fn position(self) -> u32 {
+    pub fn position(self) -> u32 {
         self.0 % GENERATION_STRIDE
     }
 }

@@ -1,21 +1,15 @@
 //! The database of kvstore: the state machine, Raft replicas, shards and the router.
 
 #![allow(
-    missing_docs,
     clippy::len_without_is_empty,
     clippy::new_without_default,
     clippy::return_self_not_must_use,
     reason = "most items are public only for the other internal crates"
 )]
-#![allow(
-    async_fn_in_trait,
-    reason = "each extension trait has one implementation, so callers see that its futures are `Send`"
-)]
 
 pub mod budget;
 pub mod injected_bugs;
 pub mod node;
-pub mod prelude;
 pub mod raft;
 pub mod router;
 pub mod shard;

@@ -1,7 +1,5 @@
 //! The monitoring of a node: alarms, Prometheus metrics, shard health and the actuator endpoints.
 
-#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
-
 pub mod actuator;
 pub mod build_stamp;
 mod components;
@@ -11,7 +9,6 @@ pub mod readiness;
 pub mod resource_metrics;
 
 use kvstore_internal_admin as admin;
-use kvstore_internal_admin::prelude;
 use kvstore_internal_api as api;
 use kvstore_internal_backup as backup;
 use kvstore_internal_config as config;

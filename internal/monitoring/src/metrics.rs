@@ -8,7 +8,6 @@ use prometheus::{Gauge, IntCounter, IntGauge, Opts};
 use crate::Components;
 use crate::cluster::{BackupPlan, ShardGroups};
 use crate::peers::SentBytes;
-use crate::prelude::*;
 use crate::raft;
 use crate::telemetry::registration::{VALID_NAME, int_gauge, register};
 use crate::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};

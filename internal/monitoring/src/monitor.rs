@@ -39,10 +39,9 @@ use crate::admin::Observer;
 use crate::cluster::NodeName;
 use crate::config::Config;
 use crate::connections::tls::Tls;
-use crate::prelude::*;
 use crate::proto::raft::MetricsSample;
 use crate::tasks::spawn_blocking;
-use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _, ScheduledBackups, Trend};
+use crate::telemetry::alarms::{AlarmSignals, ScheduledBackups, Trend};
 use crate::telemetry::registration::int_gauges;
 use crate::telemetry::{
     Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,

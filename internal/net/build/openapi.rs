@@ -78,7 +78,6 @@ pub(crate) const WITH_DOCUMENTS: [&str; 16] = [
 ];
 
 /// Merges the `generated` documents, one per package, into a single document.
-#[doc(hidden)]
 pub(crate) fn complete(
     generated: &[String],
     descriptors: &FileDescriptorSet,

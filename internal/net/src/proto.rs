@@ -1,12 +1,9 @@
 //! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST routes, and their
 //! descriptors.
 
-#[doc(hidden)]
 pub mod etcd_schema;
 mod methods;
-#[doc(hidden)]
 pub mod peer_codec;
-#[doc(hidden)]
 pub mod routes;
 #[path = "../../../clients/rust/src/proto/unary.rs"]
 pub(crate) mod unary;
@@ -16,7 +13,6 @@ pub use kvstore_client::proto::{admin, codec, v1};
 pub use self::generated::{etcd, otlp, raft};
 
 #[allow(
-    missing_docs,
     unreachable_pub,
     clippy::all,
     clippy::pedantic,

@@ -60,13 +60,11 @@ impl BatchCounts {
 
 impl SentBytes {
     /// The number of requests sent, and of responses received.
-    #[doc(hidden)]
     pub fn message_counts(&self) -> [u64; 2] {
         [&self.requests, &self.responses].map(|counts| counts.messages.load(Ordering::Relaxed))
     }
 
     /// The number of request batches sent, and of response batches received.
-    #[doc(hidden)]
     pub fn batch_counts(&self) -> [u64; 2] {
         [&self.requests, &self.responses].map(|counts| counts.batches.load(Ordering::Relaxed))
     }

@@ -1,8 +1,6 @@
 //! Node-to-node networking on the gRPC port: peer authentication, cluster bootstrap and joining,
 //! and the transport for messages and snapshot files.
 //!
-//! This crate is internal to kvstore. Use it through the `kvstore` crate.
-//!
 //! | module | purpose |
 //! |---|---|
 //! | [`transport`] | send and receive traits for higher layers; the simulator implements them too |
@@ -57,7 +55,6 @@ mod dial;
 mod exchange;
 mod files;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod grpc;
 mod handshake;
@@ -88,7 +85,7 @@ pub use self::handshake::{PeerIdentity, Secret};
 pub use self::join::{JoinInfo, JoinResult, join, leads_here};
 pub use self::local::{Addresses, LocalPeer, set_cluster_version, set_plaintext_secrets};
 pub use self::other_cluster::{cluster_conflict, next_survivor};
-pub use self::progress::{Progress, TransferStatus, TransferUrgency};
+pub use self::progress::{Progress, TransferStatus};
 pub use self::rejection::{PeerRejection, Reason};
 pub use self::secret_mismatch::peers_with_other_secrets;
 pub use self::service::{PeerServer, PeerService, serve_direct_from};

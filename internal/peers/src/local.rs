@@ -160,14 +160,12 @@ impl LocalPeer {
 
     /// Records whether this node's cluster is in etcd mode. Before the node is a member, this is
     /// the mode that it requires of its cluster.
-    #[doc(hidden)]
     pub fn set_etcd_mode(&self, is_etcd_mode: bool) {
         self.etcd_mode.send_replace(Some(is_etcd_mode));
     }
 
     /// Returns once this node is known to be in etcd mode, which never happens in an ordinary
     /// cluster.
-    #[doc(hidden)]
     pub async fn entered_etcd_mode(&self) {
         // The wait cannot fail, because `self` owns the watch channel's sender.
         let _ = self.etcd_mode.subscribe().wait_for(|mode| *mode == Some(true)).await;

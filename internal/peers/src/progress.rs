@@ -69,31 +69,23 @@ impl Progress {
 }
 
 /// The priority of a transfer. An urgent transfer has no rate limit, and does not wait for the slots
-/// of other transfers. This is a trait because the methods of [`Progress`] are released API.
-pub trait TransferUrgency {
+/// of other transfers.
+impl Progress {
     /// Changes the priority, before or during the transfer.
-    fn set_urgent(&self, is_urgent: bool);
-
-    /// Returns true while the transfer is urgent.
-    fn is_urgent(&self) -> bool;
-
-    /// Waits until the transfer is urgent.
-    fn until_urgent(&self) -> impl Future<Output = ()> + Send;
-}
-
-impl TransferUrgency for Progress {
-    fn set_urgent(&self, is_urgent: bool) {
+    pub fn set_urgent(&self, is_urgent: bool) {
         self.is_urgent.store(is_urgent, Ordering::Release);
         if is_urgent {
             self.became_urgent.notify_waiters();
         }
     }
 
-    fn is_urgent(&self) -> bool {
+    /// Returns true while the transfer is urgent.
+    pub fn is_urgent(&self) -> bool {
         self.is_urgent.load(Ordering::Acquire)
     }
 
-    async fn until_urgent(&self) {
+    /// Waits until the transfer is urgent.
+    pub async fn until_urgent(&self) {
         // Subscribe before the check, so that no change is missed in between.
         let notified = self.became_urgent.notified();
         if !self.is_urgent() {

@@ -88,13 +88,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Returns the peers whose process appears to have exited. The transport keeps the set current,
     /// even while no calls are made.
-    #[doc(hidden)]
     fn crash_hints(&self) -> CrashHints {
         CrashHints::default()
     }
 
     /// Returns how many milliseconds the wall clock of each connected peer is ahead of this node's.
-    #[doc(hidden)]
     fn clock_offsets_ms(&self) -> Vec<i64> {
         Vec::new()
     }

@@ -1,15 +1,12 @@
 //! The process of a node: opens its data directory, joins its cluster, starts its components, and
 //! shuts them down.
 
-#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
-
 pub mod server;
 #[cfg(test)]
 #[path = "../../../tests/harness/ports.rs"]
 mod test_ports;
 
 use kvstore_internal_admin as admin;
-use kvstore_internal_admin::prelude;
 use kvstore_internal_api as api;
 use kvstore_internal_backup as backup;
 use kvstore_internal_config as config;

@@ -10,7 +10,6 @@ use super::cluster::{Cluster, Incarnation};
 use super::network::NodeIndex;
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::raft::{Replica, confirm_all};
 use crate::state_machine::record::{StoredDocument, document_key};

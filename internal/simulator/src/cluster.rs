@@ -21,7 +21,6 @@ use super::newcomer;
 use crate::error::Result;
 use crate::node::route::ShardRoute;
 use crate::node::{Downtime, Inbound, LogLimits, Node, NodeOptions, Origin};
-use crate::prelude::*;
 use crate::raft::files::remove_files;
 use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::process::Process;

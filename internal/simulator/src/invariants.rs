@@ -19,7 +19,6 @@ use super::access;
 use super::cluster::{Cluster, Incarnation};
 use super::network::NodeIndex;
 use super::record::Record;
-use crate::prelude::*;
 use crate::raft::state::state_hash;
 use crate::raft::types::{GroupId, LogId, ReplicaId};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};

@@ -4,11 +4,10 @@
 //! Simulated disks lose power, the simulated network drops and delays messages, and clocks are
 //! skewed. The clients' histories are checked for linearizability.
 //!
-//! The tests are in `tests/simulation`. This crate is internal and has no stable API.
+//! The tests are in `tests/simulation`.
 
 #![cfg(feature = "simulation")]
 #![allow(
-    missing_docs,
     clippy::new_without_default,
     reason = "the items are public only for the workspace's tests"
 )]
@@ -31,7 +30,7 @@ pub mod seeds;
 mod thread_timer;
 
 use kvstore_internal_core::{command, error, types};
-use kvstore_internal_db::{injected_bugs, node, prelude, raft, state_machine};
+use kvstore_internal_db::{injected_bugs, node, raft, state_machine};
 use kvstore_internal_peers as peers;
 use kvstore_storage::{storage, util, wal};
 

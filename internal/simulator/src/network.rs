@@ -28,8 +28,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::bandwidth::{Bandwidth, Flow, Payload};
 use super::packet_loss::PacketLoss;
+use crate::peers::Progress;
 use crate::peers::transport::{CrashHints, Failure, Lane, Receiver, Transport};
-use crate::peers::{Progress, TransferUrgency as _};
 use crate::raft::files::{directory_bytes, remove_files};
 use crate::raft::message::{Reply, Request};
 use crate::raft::process::Process;

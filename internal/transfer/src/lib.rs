@@ -4,8 +4,6 @@
 //! Unlike the other commands, these are optimized in the `release` profile. Their entry points
 //! return boxed futures, because an `async fn` is compiled in the crate that awaits it.
 
-#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
-
 pub mod batch;
 pub mod changes;
 pub mod engine;

@@ -11,7 +11,6 @@ mod node;
 mod router;
 
 use kvstore_internal_admin as admin;
-use kvstore_internal_admin::prelude;
 use kvstore_internal_api as api;
 use kvstore_internal_backup as backup;
 use kvstore_internal_config as config;

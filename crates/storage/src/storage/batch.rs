@@ -107,7 +107,6 @@ impl WriteBatch {
 
     /// Declares that the batch is committed in the caller's own log, so the caller cannot skip it.
     /// An LSM engine without a WAL accepts such a batch even if the disk is full.
-    #[doc(hidden)]
     pub const fn mark_committed(&mut self) {
         self.is_committed = true;
     }

@@ -299,7 +299,6 @@ pub trait StorageEngine: Reader + 'static {
 
     /// Starts an atomic write that need not fit into memory. Returns `None` if the engine does not
     /// support this. The call itself does no work.
-    #[doc(hidden)]
     fn streamed_write(&self) -> Option<Box<dyn StreamedWrite + '_>> {
         None
     }
@@ -377,7 +376,6 @@ pub trait StorageEngine: Reader + 'static {
 
 /// An atomic write whose parts go to the disk one at a time. The engine must receive no other write
 /// meanwhile. Dropping it without a commit changes nothing. Both methods perform blocking I/O.
-#[doc(hidden)]
 pub trait StreamedWrite {
     /// Adds the next operations, which stay invisible. After an error, the commit fails too.
     fn add(&mut self, part: WriteBatch) -> Result<()>;
@@ -461,11 +459,9 @@ pub trait Environment: Send + Sync + 'static {
 
     /// Starts background work that rewrites the files of which at least `garbage_percent` is
     /// deleted, overwritten or expired data. Does nothing if the engines manage space differently.
-    #[doc(hidden)]
     fn reclaim_space(&self, _garbage_percent: u8) {}
 
     /// Returns the size of the writes that are only in memory so far, and will need disk space.
-    #[doc(hidden)]
     fn unflushed_bytes(&self) -> u64 {
         0
     }

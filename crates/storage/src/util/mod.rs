@@ -2,9 +2,7 @@
 //!
 //! This module must not depend on the rest of the crate.
 
-#[doc(hidden)]
 pub mod blocking;
-#[doc(hidden)]
 pub mod caching;
 pub mod coding;
 pub mod fs;

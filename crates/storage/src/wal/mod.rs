@@ -401,7 +401,6 @@ impl Wal {
 
     /// As [`Self::on_level`], but the commit may not start until [`Self::start_deferred`] is called.
     /// This lets several owners add their records to one sync.
-    #[doc(hidden)]
     pub fn on_level_deferred(
         &self,
         position: Position,
@@ -413,7 +412,6 @@ impl Wal {
     }
 
     /// Starts to commit the records of all deferred callbacks.
-    #[doc(hidden)]
     pub fn start_deferred(&self) {
         self.shared.callbacks_due.notify_one();
     }

@@ -16,7 +16,6 @@ use crate::access::{Caller, Permission, allow};
 use crate::api::WeakApi;
 use crate::disk_reads::DiskReads;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::{GetNodeConfigResponse, InspectNodeResponse, NodeEncryption};
 use crate::proto::raft::inspect_request::Query;
 use crate::proto::raft::inspect_response::Outcome;

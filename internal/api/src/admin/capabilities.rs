@@ -8,7 +8,6 @@ use super::cluster::ClusterFuture;
 use super::member::Member;
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 
 impl Member {
     pub(super) fn check_capability(&self, capability: Capability) -> Result<()> {

@@ -5,8 +5,7 @@ use rustls::pki_types::CertificateDer;
 use super::cluster::UserMutation;
 use crate::Api;
 use crate::access::{
-    COMMENT_BYTES_MAX, Caller, CallerExt as _, CertificateId, ChangeRecord, Document,
-    DocumentCertificatesExt as _, Permission, Revocation,
+    COMMENT_BYTES_MAX, Caller, CertificateId, ChangeRecord, Document, Permission, Revocation,
 };
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::access::{Document, DocumentCertificatesExt as _, DocumentPasswordsExt as _, TokenHash};
+use crate::access::{Document, TokenHash};
 
 /// Maximum logged length of one value, in characters. Limiting each value instead of the whole
 /// description means that a long value cannot hide the change of another field.

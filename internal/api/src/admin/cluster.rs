@@ -84,13 +84,11 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     fn remove(&self, node: NodeName, force: bool) -> ClusterFuture<()>;
 
     /// Returns this node's election timeout.
-    #[doc(hidden)]
     fn election_timeout(&self) -> Option<Duration> {
         None
     }
 
     /// Returns why this node is degraded, if the fault is so severe that it turns clients away.
-    #[doc(hidden)]
     fn degradation(&self) -> Option<String> {
         None
     }
@@ -153,20 +151,17 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     fn finish_upgrade(&self) -> ClusterFuture<u32>;
 
     /// Starts to change the shard count.
-    #[doc(hidden)]
     fn split(&self, _request: SplitClusterRequest) -> ClusterFuture<SplitClusterResponse> {
         refused("this server does not support splits")
     }
 
     /// Returns the local member, which the maintenance service uses directly so that this trait
     /// does not grow with each RPC.
-    #[doc(hidden)]
     fn as_member(&self) -> Option<&Member> {
         None
     }
 
     /// Estimates how many keys a running split has copied.
-    #[doc(hidden)]
     fn split_keys_copied(&self) -> Option<u64> {
         None
     }
@@ -195,7 +190,6 @@ pub trait ClusterAdmin: Send + Sync + 'static {
 
     /// Resolves once this node's authorization checks reflect every change to users, roles and
     /// tokens that was committed before this call.
-    #[doc(hidden)]
     fn confirm_users(&self) -> ClusterFuture<()> {
         ready(Ok(())).boxed()
     }

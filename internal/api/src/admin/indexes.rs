@@ -8,13 +8,12 @@ use crate::Api;
 use crate::access::{Caller, Permission, allow};
 use crate::call::Call;
 use crate::cluster::{
-    Capability, ClusterState, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyGroups,
-    KeyPattern, VersionGate as _,
+    Capability, ClusterState, IndexCatalog, IndexDefinition, KeyGroups, KeyPattern,
+    VersionGate as _,
 };
 use crate::error::{Error, Reason, Result};
 use crate::kv::query::{may_read_prefix, may_read_some};
 use crate::kv::validate;
-use crate::prelude::*;
 use crate::proto::v1::{
     CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
     ListIndexesRequest, ListIndexesResponse,

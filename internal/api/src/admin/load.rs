@@ -4,7 +4,6 @@ use crate::backup::{Agent, LoadRow};
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::{Error, Reason, Result};
 use crate::kv::validate;
-use crate::prelude::*;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
     LoadEtcdRowsRequest, LoadEtcdRowsResponse, LoadHistoryRequest, LoadHistoryResponse,

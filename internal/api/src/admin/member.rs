@@ -26,7 +26,6 @@ use crate::error::{Error, Reason, Result};
 use crate::middleware::admin_call::change_committed;
 use crate::node::Node;
 use crate::node::lag_survey::LagSurveyor;
-use crate::prelude::*;
 use crate::proto::admin::{
     self, ClusterSettings, GetClusterSettingsResponse, ListNodesResponse,
     UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
@@ -130,41 +129,38 @@ impl Member {
         let up = state.members.iter().filter(|(name, _)| self.is_up(name));
         up.take(3).map(|(_, member)| member.address.as_str()).collect::<Vec<_>>().join(",")
     }
-}
 
-#[easy_ext::ext(MemberExt)]
-pub impl Member {
-    fn lag_surveyor(&self) -> &LagSurveyor {
+    pub fn lag_surveyor(&self) -> &LagSurveyor {
         &self.lag
     }
 
-    fn node(&self) -> Result<&Arc<Node>> {
+    pub fn node(&self) -> Result<&Arc<Node>> {
         self.node.get().ok_or_else(not_joined)
     }
 
-    fn state(&self) -> Result<Arc<ClusterState>> {
+    pub fn state(&self) -> Result<Arc<ClusterState>> {
         self.node()?.meta().state().ok_or_else(not_joined)
     }
 
-    fn is_up(&self, node: &NodeName) -> bool {
+    pub fn is_up(&self, node: &NodeName) -> bool {
         // A member that has lost its data directory counts as down, even if its process is
         // reachable.
         *node == self.own || (self.reaches)(node) && !(self.is_wiped)(node)
     }
 
     /// Returns the members that are up.
-    fn reached(&self, state: &ClusterState) -> BTreeSet<NodeName> {
+    pub fn reached(&self, state: &ClusterState) -> BTreeSet<NodeName> {
         state.members.keys().filter(|name| self.is_up(name)).cloned().collect()
     }
 
     /// Puts a node into maintenance mode, even if a quorum depends on it.
-    fn cordon(&self, name: NodeName) -> ClusterFuture<()> {
+    pub fn cordon(&self, name: NodeName) -> ClusterFuture<()> {
         let meta_voters = self.meta_voters();
         self.propose(move |state| state.cordon(&name, &meta_voters))
     }
 
     /// Ends the maintenance mode of a node.
-    fn uncordon(&self, name: NodeName) -> ClusterFuture<()> {
+    pub fn uncordon(&self, name: NodeName) -> ClusterFuture<()> {
         self.propose(move |state| state.uncordon(&name))
     }
 }

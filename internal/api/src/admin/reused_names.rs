@@ -8,7 +8,6 @@ use crate::access::{Caller, Document, Permission};
 use crate::cluster::{Capability, key_hash};
 use crate::command::LeaseUser;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::SetUserRequest;
 use crate::raft::types::random_id;
 use crate::types::LeaseId;

@@ -2,7 +2,6 @@
 
 use crate::Api;
 use crate::proto::admin::{self, ListSlowResponse};
-use crate::telemetry::slow::SlowListExt as _;
 use crate::telemetry::{SlowCall, Stages};
 
 impl Api {

@@ -11,7 +11,6 @@ use crate::cluster::{ClusterState, NodeName, ShardLayout, SplitRequest, Transiti
 use crate::error::{Error, Reason, Result};
 use crate::middleware::admin_call::describe_change;
 use crate::node::{Node, ReshardingPhase};
-use crate::prelude::*;
 use crate::proto::admin::{Resharding, SplitClusterRequest, SplitClusterResponse};
 use crate::raft::types::GroupId;
 

@@ -8,8 +8,8 @@ use http::HeaderMap;
 
 use crate::Api;
 use crate::access::{
-    Caller, ChangeRecord, Document, DocumentPasswordsExt as _, Keys, Permission, Rights, Role,
-    TOKEN, Token, TokenHash, UserChange,
+    Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, TOKEN, Token, TokenHash,
+    UserChange,
 };
 use crate::admin::changes;
 use crate::admin::cluster::{UserChangeResult, UserMutation};

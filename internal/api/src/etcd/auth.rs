@@ -12,10 +12,7 @@ use tonic::{Code, Request, Response, Status};
 use super::errors::{etcd_status, to_status};
 use super::etcd_methods;
 use super::{EtcdService, Reply, paths};
-use crate::access::{
-    AccessLoginExt as _, AccessRejectionsExt as _, Caller, Connection, ConnectionExt as _,
-    Password, TOKEN, causes,
-};
+use crate::access::{Caller, Connection, Password, TOKEN, causes};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::middleware::auth::secret;
 use crate::proto::etcd::etcdserverpb::auth_server::Auth;

@@ -15,7 +15,6 @@ use crate::access::Permission;
 use crate::error::{Error, Reason, Result};
 use crate::etcd_mode::EtcdMember;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::cluster_server::Cluster;
 use crate::proto::etcd::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
 

@@ -19,7 +19,6 @@ use crate::grpc::STREAM_BUFFER_BYTES;
 use crate::grpc::buffers::{ResponseStream, streaming};
 use crate::kv::delete_record::{Bounds, DeleteRecord};
 use crate::kv::validate::batch_size;
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::kv_server::Kv;
 use crate::proto::etcd::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;

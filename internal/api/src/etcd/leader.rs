@@ -10,9 +10,8 @@ use super::errors::{etcd_status, to_status};
 use super::{EtcdService, member_id};
 use crate::access::Caller;
 use crate::admin::changes;
-use crate::cluster::{ClusterState, EtcdMembers as _, NodeName};
+use crate::cluster::{ClusterState, NodeName};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::Freshness;
 use crate::types::ShardId;
 

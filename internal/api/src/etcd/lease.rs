@@ -26,7 +26,6 @@ use crate::etcd::paths::KEPT_BUFFER_BYTES;
 use crate::grpc::buffers::{ResponseStream, streaming};
 use crate::kv::leases::{WRITER, lease_user};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::lease_server::Lease;
 use crate::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,

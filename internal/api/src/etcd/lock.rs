@@ -24,7 +24,6 @@ use crate::command::etcd::{
     Comparison, EtcdError, EtcdOperation, EtcdOperationResult, EtcdPut, EtcdTxn, KeySpan, Operand,
     PutLease, RangeQuery, Record, Revision, SortTarget, TxnResult,
 };
-use crate::prelude::*;
 use crate::proto::etcd::v3lockpb::lock_server::Lock;
 use crate::proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use crate::router::{EtcdFailure, Freshness, Router};

@@ -11,11 +11,9 @@ use super::errors::{etcd_status, to_status};
 use super::etcd_methods;
 use super::{EtcdService, Reply, member_id};
 use crate::access::Permission;
-use crate::cluster::EtcdMembers as _;
 use crate::command::etcd::Revision;
 use crate::error::Result;
 use crate::grpc::buffers::ResponseStream;
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcd::etcdserverpb::{

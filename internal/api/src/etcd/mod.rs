@@ -70,7 +70,6 @@ use crate::access::{Caller, Connection, Permission, allow};
 use crate::command::etcd::Revision;
 use crate::error::{Error, Result};
 use crate::node::ShardRoute;
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::ResponseHeader;
 use crate::router::Router;
 use crate::telemetry::{Health, stages};

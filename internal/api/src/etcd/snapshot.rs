@@ -34,7 +34,6 @@ use crate::call::Call;
 use crate::command::etcd::{EtcdError, Revision};
 use crate::grpc::STREAM_BUFFER_BYTES;
 use crate::grpc::buffers::{ResponseStream, streaming};
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::proto::etcd::mvccpb;
 use crate::router::{EtcdExport, EtcdExportItem, EtcdFailure, Router};

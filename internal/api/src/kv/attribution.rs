@@ -8,11 +8,10 @@ use futures::future::{BoxFuture, Either};
 use super::txn::written_values;
 use crate::access::Caller;
 use crate::admin::capabilities::version_unknown;
-use crate::cluster::{ClusterStateHistoryExt as _, HistoryCatalog};
+use crate::cluster::HistoryCatalog;
 use crate::command::{Attribution, AttributionFields, COMMENT_BYTES_MAX};
 use crate::error::{Error, Reason, Result};
 use crate::node::{KeyHistoryUse, Node};
-use crate::prelude::*;
 use crate::proto::v1::{BatchPutRequest, DeleteRequest, PatchRequest, PutRequest, TxnRequest};
 use crate::{Api, call::Call};
 

@@ -10,7 +10,6 @@ use crate::cluster::{ClusterState, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::middleware::admin_call::{change_committed, describe_change};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::router::Router;
 use crate::router::catalogs::Catalog;
 

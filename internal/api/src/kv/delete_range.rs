@@ -7,7 +7,6 @@ use super::validate::shown_pointer as shortened;
 use crate::access::{Permission, allow};
 use crate::cluster::{Capability, HistoryCatalog};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
 use crate::router::DeleteCommands;
 use crate::storage::KeyRange;

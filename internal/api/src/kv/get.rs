@@ -9,7 +9,6 @@ use super::{json_text, selection, validate};
 use crate::access::{Caller, Permission, allow};
 use crate::error::{Error, Reason, Result};
 use crate::memory::CallMemory;
-use crate::prelude::*;
 use crate::proto::v1::{GetRequest, GetResponse, get_response};
 use crate::router::Freshness;
 use crate::shard::ReadDocument;

@@ -8,7 +8,6 @@ use crate::access::{Caller, Grant, Permission, allow, principal_name};
 use crate::cluster::Capability;
 use crate::command::{LeaseRef, LeaseScope, LeaseUser, TtlSeconds, Txn};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::v1::{
     GetLeaseRequest, GetLeaseResponse, GrantLeaseRequest, GrantLeaseResponse, Lease,
     ListLeasesRequest, ListLeasesResponse, RenewLeasesRequest, RenewLeasesResponse,

@@ -54,7 +54,6 @@ use crate::access::{Permission, allow};
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::proto::v1::{
     self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
     DeleteResponse, GetRingRequest, GetRingResponse, PutRequest, PutResponse, StatsRequest,

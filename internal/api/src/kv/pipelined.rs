@@ -9,7 +9,6 @@ use crate::access::{Permission, allow};
 use crate::call::Call;
 use crate::command::Outcome;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::proto::v1::{DeleteRequest, DeleteResponse, PutRequest, PutResponse, session_response};
 use crate::raft::write_order::Turn;
 use crate::router::rejection_error;

@@ -12,7 +12,6 @@ use crate::budget::Charge;
 use crate::call::Call;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::v1::{self, RangeRequest, RangeResponse};
 use crate::router::{Filter, Freshness, PageLimits, Query, ReadPage, Router, Selection, Snapshot};
 use crate::types::Key;

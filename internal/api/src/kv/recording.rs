@@ -7,10 +7,10 @@ use kvstore_internal_core::operations::{OperationClass, Rpc};
 
 use super::query;
 use crate::Api;
-use crate::access::{Caller, CallerExt as _};
-use crate::error::{Cause, Error, ErrorExt as _, Kind, Result};
+use crate::access::Caller;
+use crate::error::{Cause, Error, Kind, Result};
 use crate::subject::CallSubject;
-use crate::telemetry::slow::{FinishedCall, SlowListExt as _};
+use crate::telemetry::slow::FinishedCall;
 use crate::telemetry::{Outcome, Stages, Subject, stages};
 
 /// A call in progress, for metrics and the slow request log.

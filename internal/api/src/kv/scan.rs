@@ -20,7 +20,6 @@ use crate::error::{Error, Reason, Result};
 use crate::kv::RunningCall;
 use crate::kv::{selection, snapshots, validate};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::prelude::*;
 use crate::proto::v1::{ScanRequest, ScanResponse};
 use crate::router::{Freshness, PageLimits, Query, ReadItem, Selection};
 

@@ -14,7 +14,6 @@ use crate::budget::Charge;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::prelude::*;
 use crate::proto::v1::{self, FieldTest, membership_test};
 use crate::router::{Query, Selection};
 use crate::storage::KeyRange;

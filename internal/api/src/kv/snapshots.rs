@@ -15,7 +15,6 @@ use uuid::Uuid;
 use crate::budget::{Budget, Charge, Share};
 use crate::error::{Error, Reason, Result};
 use crate::memory::CallMemory;
-use crate::prelude::*;
 use crate::router::{Query, Router, Snapshot};
 
 /// Maximum number of open snapshots that were taken through one node. A single client may hold at

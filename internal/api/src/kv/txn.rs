@@ -11,14 +11,13 @@ use kvstore_internal_core::operations::Rpc;
 use crate::access::{Caller, Permission, allow};
 use crate::cluster::Capability;
 use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome, Update};
-use crate::error::{Error, ErrorExt as _, Reason, Result};
+use crate::error::{Error, Reason, Result};
 use crate::kv::RunningCall;
 use crate::kv::attribution::AttributionResult;
 use crate::kv::leases::lease_ref;
 use crate::kv::operation_errors::operation_error;
 use crate::kv::validate;
 use crate::memory::{COVERED_BYTES, ELEMENT_BYTES};
-use crate::prelude::*;
 use crate::proto::v1::{
     self, AddResult, DeleteResponse, GetResult, PatchResponse, PutResponse, TouchResponse,
     TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,

@@ -15,7 +15,6 @@ use crate::command::{
     Condition, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::v1::operation::Kind;
 use crate::proto::v1::{
     PatchOperation, PatchRequest, PatchResponse, PutOperation, PutRequest, TouchOperation,

@@ -7,7 +7,6 @@ use crate::access::{Permission, allow};
 use crate::call::Call;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::v1::{FolderUsage, GetUsageRequest, GetUsageResponse};
 use crate::shard::usage::{REPORT_BYTES_MAX, Size};
 

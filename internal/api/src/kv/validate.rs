@@ -10,7 +10,7 @@ use crate::DOCUMENT_PATH;
 use crate::cluster::NodeName;
 use crate::command::TtlSeconds;
 use crate::config;
-use crate::error::{Cause, Error, ErrorExt as _, Reason, Result};
+use crate::error::{Cause, Error, Reason, Result};
 use crate::json_syntax;
 use crate::proto::admin::{ReplaceNodeRequest, UpdateClusterSettingsRequest};
 use crate::proto::v1::{self, Consistency, field_test, patch_operation};

@@ -37,7 +37,6 @@ use crate::grpc::encoded::append_message;
 use crate::kv::RunningCall;
 use crate::kv::{selection, validate};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::prelude::*;
 use crate::proto::v1::{PollRequest, PollResponse, WatchRequest, WatchResponse};
 use crate::router::{ChangeBatch, Filter, Start, WatchMessage, WatchUpdate, Watcher};
 use crate::storage::KeyRange;

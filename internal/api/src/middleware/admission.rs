@@ -165,13 +165,10 @@ impl InFlight {
         let requests = self.requests.account(admitted.memory.account()?.client());
         Some(CallAdmission { requests, arrived: Instant::now() })
     }
-}
 
-#[easy_ext::ext(InFlightAdmissionExt)]
-pub impl InFlight {
     /// True if a memory budget has run out since the previous check. `seen` stores each budget's
     /// shortage count between checks.
-    fn was_short(&self, seen: &mut [u64; 3]) -> bool {
+    pub fn was_short(&self, seen: &mut [u64; 3]) -> bool {
         let budgets = [&self.memory, &self.monitoring, &self.administration];
         budgets.into_iter().zip(seen).fold(false, |any, (it, seen)| it.was_short(seen) || any)
     }

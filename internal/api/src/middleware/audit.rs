@@ -19,9 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::access::{
-    ANONYMOUS, Caller, CallerExt as _, Connection, ConnectionExt as _, KEY_HASH, Origin, causes,
-};
+use crate::access::{ANONYMOUS, Caller, Connection, KEY_HASH, Origin, causes};
 use crate::error::{Error, Kind, Reason};
 use crate::middleware::admin_call::deny_current;
 use crate::node::events::Event;

@@ -41,8 +41,8 @@ use tower::{Layer, Service};
 
 use crate::ClientCertificate;
 use crate::access::{
-    Access, AccessRejectionsExt as _, COMMON_NAME_PREFIX, CallPermit, Caller, Connection,
-    ConnectionExt as _, Permission, TOKEN, TokenHash, allow, causes,
+    Access, COMMON_NAME_PREFIX, CallPermit, Caller, Connection, Permission, TOKEN, TokenHash,
+    allow, causes,
 };
 use crate::admin::authorize::permission_of;
 use crate::error::{Error, Reason, Result};
@@ -162,13 +162,10 @@ impl AuthLayer {
             found => found,
         }
     }
-}
 
-#[easy_ext::ext(AuthLayerExt)]
-pub impl AuthLayer {
     /// Creates a layer that authenticates the users of `access`, and logs denials and admin calls
     /// to `audit`.
-    fn new(access: Arc<Access>, audit: Arc<Audit>) -> Self {
+    pub fn new(access: Arc<Access>, audit: Arc<Audit>) -> Self {
         Self { access, audit }
     }
 }

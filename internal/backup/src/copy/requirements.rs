@@ -3,23 +3,22 @@
 use super::Manifest;
 use crate::cluster::{Capability, ShardLayout};
 
-#[easy_ext::ext(ManifestExt)]
-pub impl Manifest {
-    fn is_etcd_mode(&self) -> bool {
+impl Manifest {
+    pub fn is_etcd_mode(&self) -> bool {
         self.etcd
     }
 
-    fn layout(&self) -> ShardLayout {
+    pub fn layout(&self) -> ShardLayout {
         ShardLayout { shards: self.shards, key_groups: self.key_groups }
     }
 
     /// Returns the generation of the shard ids, if it is above 0.
-    fn generation(&self) -> Option<u32> {
+    pub fn generation(&self) -> Option<u32> {
         self.generation
     }
 
     /// Returns the cluster versions that the rows need, each with its reason for an error message.
-    fn required_versions(&self) -> Vec<(u32, &'static str)> {
+    pub fn required_versions(&self) -> Vec<(u32, &'static str)> {
         let index_version = self.index_version.unwrap_or(Capability::Indexes.since());
         let features = [
             (self.has_leases, Capability::Leases.since(), "has leases, which need"),

@@ -22,7 +22,6 @@ use super::writer::PointWriter;
 use crate::cluster::{ClusterState, ContinuousBackup, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::node_target::{on_thread, unusable};
-use crate::prelude::*;
 use crate::proto::admin::{
     self, GetContinuousBackupRequest, GetContinuousBackupResponse, RestorableWindow, RestoreGap,
 };
@@ -345,13 +344,10 @@ impl Agent {
         let listing = spawn(on_thread("restore-points", list)).await;
         listing.unwrap_or_else(|_| Err(Error::new(Reason::NotServing, "the node is stopping")))
     }
-}
 
-#[easy_ext::ext(AgentArchiverExt)]
-pub impl Agent {
     /// Enables, changes or disables continuous backup. Calls `authorize` just before the change,
     /// because the checks can take seconds. `check` gets the states before and after the change.
-    async fn set_continuous_backup(
+    pub async fn set_continuous_backup(
         &self,
         settings: Option<admin::ContinuousBackup>,
         authorize: impl FnOnce() -> Result<()>,
@@ -385,7 +381,7 @@ pub impl Agent {
     }
 
     /// Returns the settings of continuous backup and, unless `settings_only`, the restorable windows.
-    async fn continuous_backup(
+    pub async fn continuous_backup(
         &self,
         request: GetContinuousBackupRequest,
     ) -> Result<GetContinuousBackupResponse> {
@@ -422,13 +418,13 @@ pub impl Agent {
     }
 
     /// Returns the time since all changes were last restorable, if this node writes the points.
-    fn restore_point_age(&self) -> Option<Duration> {
+    pub fn restore_point_age(&self) -> Option<Duration> {
         self.led_settings()?;
         Some(self.archiver().progress.lock().as_ref()?.covered_at.elapsed())
     }
 
     /// Describes the problem if this node writes the restore points, and they are late.
-    fn restore_point_lag(&self) -> Option<String> {
+    pub fn restore_point_lag(&self) -> Option<String> {
         let settings = self.led_settings()?;
         let has_job = self.node().ok()?.meta().state()?.backup_jobs().running.is_some();
         let progress = self.archiver().progress.lock();
@@ -442,7 +438,7 @@ pub impl Agent {
     }
 
     /// Describes the copy of this cluster that has recently written to the same target, if any.
-    fn running_copy(&self) -> Option<String> {
+    pub fn running_copy(&self) -> Option<String> {
         let settings = self.led_settings()?;
         let (seen_at, origin) = self.archiver().progress.lock().as_ref()?.running_copy.clone()?;
 
@@ -451,7 +447,7 @@ pub impl Agent {
     }
 
     /// Ends [`Archiver::run`].
-    fn stop_archiver(&self) {
+    pub fn stop_archiver(&self) {
         self.archiver().stopping.cancel();
     }
 }

@@ -19,7 +19,6 @@ use super::snapshot::{PointSnapshot, Reads};
 use crate::BackupTarget;
 use crate::cluster::SwitchRecord;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::shard::export::{ExportOutcome, ExportRequest, ROLLED_BACK};
 use crate::types::ShardId;
 

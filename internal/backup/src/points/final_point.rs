@@ -13,7 +13,6 @@ use crate::Agent;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::rpc::BackupRequest;
 
 /// Interval between checks of the leader and the quorums, and between attempts.
@@ -74,13 +73,10 @@ impl Agent {
             () = sleep(ROUND_TIMEOUT) => Ok(false),
         }
     }
-}
 
-#[easy_ext::ext(AgentFinalPointExt)]
-pub impl Agent {
     /// Waits until all writes so far are archived, if continuous backup is enabled. Logs a warning
     /// if that is impossible before `deadline`.
-    async fn write_final_point(&self, deadline: Instant) {
+    pub async fn write_final_point(&self, deadline: Instant) {
         let Ok(node) = self.node() else { return };
         if node.meta().state().is_none_or(|state| state.continuous_backup().is_none()) {
             return;

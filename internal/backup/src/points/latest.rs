@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use super::format::{PointManifest, PointName, PointShard};
 use super::index::{CLOCK_TOLERANCE_MS, PointIndex, last_until};
 use crate::error::{Error, Result};
-use crate::prelude::*;
 use crate::types::ShardId;
 use crate::{BackupManifest, BackupTarget};
 

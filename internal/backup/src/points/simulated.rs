@@ -18,7 +18,6 @@ use super::writer::{EXPIRED, PointWriter, Round};
 use crate::cluster::{RetentionPolicy, ShardLayout};
 use crate::error::Result;
 use crate::manifest::{BackupManifest, ManifestShard, path_of};
-use crate::prelude::*;
 use crate::restore::read;
 use crate::router::{Freshness, PageLimits, Query, ReadItem, Router};
 use crate::scratch_engine::ScratchEngine;

@@ -13,7 +13,6 @@ use crate::Agent;
 use crate::cluster::{ClusterState, SwitchRecord};
 use crate::error::{Error, Reason, Result};
 use crate::node::ShardRoute;
-use crate::prelude::*;
 use crate::router::{Router, Snapshot};
 use crate::shard::export::{ExportOutcome, ExportPage, ExportRequest, page_bytes};
 use crate::state_machine::Changes;

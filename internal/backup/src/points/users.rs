@@ -18,7 +18,6 @@ use super::overlay::MANIFEST_READS_MAX;
 use super::snapshot::Reads;
 use crate::access::Document;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::target::BackupTarget;
 use crate::util::time::{Clock as _, SystemClock};
 use crate::{BackupManifest, list};

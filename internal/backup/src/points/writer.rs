@@ -21,14 +21,10 @@ use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS};
 use super::segments::SegmentWriter;
 use super::snapshot::{PointSnapshot, Reads};
 use super::users::PointUsers;
-use crate::cluster::{
-    BaseRecords as _, ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, IndexCatalog,
-    QuotaCatalog, SwitchRecord,
-};
+use crate::cluster::{IndexCatalog, QuotaCatalog, SwitchRecord};
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::manifest::path_of;
-use crate::prelude::*;
 use crate::raft::types::random_id;
 use crate::router::Router;
 use crate::target::BackupTarget;

@@ -12,7 +12,6 @@ use crate::command::{
     Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
 };
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::proto::admin::LoadedLease;
 use crate::raft::types::GroupId;
 use crate::sim::seeds::{replay_command, selected};

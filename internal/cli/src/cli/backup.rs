@@ -25,8 +25,8 @@ use super::output::{Output, age, count, print_message, size, to_count};
 use super::progress::Bar;
 use crate::backup::points::check_points;
 use crate::backup::{
-    self, BackupListing, BackupManifest, BackupManifestExt as _, BackupTarget, Consistency, Key,
-    Manifest, PruneSummary, Retention, VerifyReport,
+    self, BackupListing, BackupManifest, BackupTarget, Consistency, Key, Manifest, PruneSummary,
+    Retention, VerifyReport,
 };
 use crate::cluster::RetentionPolicy;
 use crate::error::Reason;

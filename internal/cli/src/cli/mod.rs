@@ -69,11 +69,9 @@ use kvstore_internal_transfer::{batch, engine};
 
 use self::args::ConfigArgs;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub use self::batch::fuzzing::import as fuzz_import;
 use self::error::{Error, Result};
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub use self::filter::fuzzing::field_syntax as fuzz_field_syntax;
 use self::notation::NativeKeyWarning;
 use self::output::{Output, print_message};

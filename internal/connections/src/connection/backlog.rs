@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::{ClientConnection, InFlight};
-use crate::prelude::*;
 
 /// How often a connection is checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::{Connection, ConnectionExt as _};
+use crate::access::Connection;
 use crate::api::CertificateExpiry;
 use crate::net::tls::drain_lead;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};

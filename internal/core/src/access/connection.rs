@@ -26,16 +26,15 @@ pub struct Connection {
 }
 
 /// The [`Origin`] of a connection.
-#[easy_ext::ext(ConnectionExt)]
-pub impl Connection {
+impl Connection {
     /// Records the id of the client certificate. Must precede the connection's first call.
-    fn set_certificate_id(&self, id: CertificateId) {
+    pub fn set_certificate_id(&self, id: CertificateId) {
         let origin = Origin::new(self.address.ip(), Some(id));
         self.last_token.origin.set(origin).expect("the connection has had no call");
     }
 
     /// Returns the origin of the connection's calls.
-    fn origin(&self) -> &Arc<Origin> {
+    pub fn origin(&self) -> &Arc<Origin> {
         self.last_token.origin.get_or_init(|| Origin::new(self.address.ip(), None))
     }
 }

@@ -30,13 +30,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::certificates::{
-    COMMENT_BYTES_MAX, CertificateRules, DocumentCertificatesExt, Exemption, Revocation,
-};
+pub use self::certificates::{COMMENT_BYTES_MAX, CertificateRules, Exemption, Revocation};
 use self::deleted::{EncodedDocument, Tombstones};
 use self::incarnations::Incarnations;
 pub use self::incarnations::principal_name;
-pub use self::passwords::{DocumentPasswordsExt, Password, check_password_hash};
+pub use self::passwords::{Password, check_password_hash};
 use super::credential::TokenHash;
 use super::lookup::OTHERS;
 use super::rights::{Keys, Rights};
@@ -317,7 +315,6 @@ impl Document {
 
     /// Like [`Self::delete_user`], but also revokes the user's certificates that were issued at or
     /// before `now`.
-    #[doc(hidden)]
     pub fn delete_user_at(&mut self, name: &str, now: Timestamp, force: bool) -> Result<bool> {
         let had_admin = self.has_admin();
         let Some(user) = self.users.remove(name) else { return Ok(false) };

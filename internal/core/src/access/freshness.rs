@@ -17,7 +17,6 @@ const UNLIMITED: u64 = u64::MAX;
 
 /// The monotonic time, in milliseconds, until which this node trusts its copy of the users, roles
 /// and tokens.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Freshness(AtomicU64);
 

@@ -124,7 +124,6 @@ impl IssuerKeys {
     }
 
     /// Like [`Self::new`], but accepts a set without a usable key, which rejects every token.
-    #[doc(hidden)]
     pub fn parse(issuer: Issuer, keys: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
         struct KeySet {
@@ -141,7 +140,6 @@ impl IssuerKeys {
 
     /// Returns a placeholder for keys that could not be fetched. Tokens get NOT_SERVING instead of
     /// BAD_CREDENTIAL, so that clients retry.
-    #[doc(hidden)]
     pub fn unavailable(issuer: Issuer) -> Self {
         Self {
             issuer,
@@ -154,7 +152,6 @@ impl IssuerKeys {
     }
 
     /// True if the set has no usable key.
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }

@@ -78,10 +78,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::access::{
-        ADMIN, Access, AccessLoginExt as _, ChangeRecord, Connection, Document,
-        DocumentPasswordsExt as _, LastToken,
-    };
+    use crate::access::{ADMIN, Access, ChangeRecord, Connection, Document, LastToken};
 
     const NOW: Timestamp = Timestamp::BEGINNING;
 

@@ -19,19 +19,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use self::rejections::AccessRejectionsExt;
 use self::rejections::users_not_loaded;
-use super::connection::{Certificate, Connection, ConnectionExt as _};
+use super::connection::{Certificate, Connection};
 use super::credential::{PROOF, Secrets, TOKEN, TokenHash};
-use super::document::{ANONYMOUS, Document, DocumentPasswordsExt as _, OPERATOR, Password, User};
+use super::document::{ANONYMOUS, Document, OPERATOR, Password, User};
 use super::jwt::{Claims, IssuerKeys};
 use super::limits::Limits;
 use super::login::{self, LoginToken};
 use super::origin::{CertifiedOrigins, Origin};
 use super::rights::Rights;
-use super::{
-    Caller, CallerExt as _, CertificateRules, DocumentCertificatesExt as _, USER_URI_PREFIX, causes,
-};
+use super::{Caller, CertificateRules, USER_URI_PREFIX, causes};
 use crate::error::{Error, Reason, Result};
 use crate::util::time::Timestamp;
 
@@ -401,7 +398,6 @@ pub struct Access {
     origins: CertifiedOrigins,
     /// Limits how long this node trusts its authentication table without confirming with a quorum
     /// that the table is current.
-    #[doc(hidden)]
     pub freshness: super::Freshness,
 }
 
@@ -448,7 +444,6 @@ impl Access {
 
     /// True if a JWT has named an unknown key since the last call, which suggests that the issuer has
     /// rotated its keys.
-    #[doc(hidden)]
     pub fn take_unknown_key(&self) -> bool {
         self.issuer.load().as_ref().is_some_and(|keys| keys.take_unknown_key())
     }
@@ -617,15 +612,14 @@ impl Access {
 }
 
 /// Logins with a password.
-#[easy_ext::ext(AccessLoginExt)]
-pub impl Access {
+impl Access {
     /// Returns the password of `user`, if that user is enabled and has one.
-    fn password(&self, user: &str) -> Option<Arc<Password>> {
+    pub fn password(&self, user: &str) -> Option<Arc<Password>> {
         self.table.load().logins.get(user).map(|user| Arc::clone(&user.password))
     }
 
     /// Fails if the client certificate of `connection` is revoked.
-    fn check_revocation(&self, connection: &Connection) -> Result<()> {
+    pub fn check_revocation(&self, connection: &Connection) -> Result<()> {
         self.table.load().check_revocation(connection.origin())
     }
 
@@ -634,7 +628,7 @@ pub impl Access {
     /// # Errors
     ///
     /// BAD_CREDENTIAL if the user's password has changed in the meantime.
-    fn issue_token(&self, user: &str, password: &Password, now: Timestamp) -> Result<String> {
+    pub fn issue_token(&self, user: &str, password: &Password, now: Timestamp) -> Result<String> {
         let table = self.table.load();
         table.password_user(user, |current| current == password)?;
 

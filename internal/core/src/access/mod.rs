@@ -45,24 +45,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub use self::certificate_id::CertificateId;
-pub use self::connection::{Certificate, Connection, ConnectionExt, LastToken};
+pub use self::connection::{Certificate, Connection, LastToken};
 pub use self::credential::{PROOF, Secrets, TOKEN, TokenHash, hash_of_key, make_proof, make_token};
-#[doc(hidden)]
 pub use self::document::principal_name;
 pub use self::document::{
     ADMIN, ANONYMOUS, ChangeRecord, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
     Token, User, UserChange, is_built_in,
 };
-pub use self::document::{
-    COMMENT_BYTES_MAX, CertificateRules, DocumentCertificatesExt, Exemption, Revocation,
-};
-pub use self::document::{DocumentPasswordsExt, Password, check_password_hash};
-#[doc(hidden)]
+pub use self::document::{COMMENT_BYTES_MAX, CertificateRules, Exemption, Revocation};
+pub use self::document::{Password, check_password_hash};
 pub use self::freshness::Freshness;
 pub use self::jwt::{Issuer, IssuerKeys};
 pub use self::limits::CallPermit;
+pub use self::lookup::Access;
 use self::lookup::AuthenticatedCaller;
-pub use self::lookup::{Access, AccessLoginExt, AccessRejectionsExt};
 pub use self::origin::Origin;
 pub use self::rights::{Keys, Rights};
 use crate::error::{Error, Reason, Result};
@@ -118,7 +114,6 @@ impl Caller {
 
     /// Like [`Self::name`], but differs between a user and a deleted user of the same name. Stored
     /// state that belongs to a user must be keyed by this value.
-    #[doc(hidden)]
     pub fn principal(&self) -> Option<&str> {
         self.known.as_ref().map(|known| known.principal.as_deref().unwrap_or(&known.name))
     }
@@ -155,24 +150,20 @@ impl Caller {
     pub fn credential(&self) -> String {
         self.known.as_ref().map_or_default(|known| known.shown.to_string())
     }
-}
 
-/// The unreleased methods of [`Caller`].
-#[easy_ext::ext(CallerExt)]
-pub impl Caller {
     /// Returns the user's name, or `None` if the caller presented no credential.
     #[inline]
-    fn user_name(&self) -> Option<&str> {
+    pub fn user_name(&self) -> Option<&str> {
         self.known.as_ref().filter(|known| known.is_user()).map(|known| &*known.name)
     }
 
     /// Returns the connection on which the caller was authenticated.
-    fn origin(&self) -> Option<&Origin> {
+    pub fn origin(&self) -> Option<&Origin> {
         self.origin.as_deref()
     }
 
     /// Returns the id of that connection's certificate, even if the credential is a token.
-    fn certificate_id(&self) -> Option<CertificateId> {
+    pub fn certificate_id(&self) -> Option<CertificateId> {
         self.origin.as_ref()?.certificate
     }
 }

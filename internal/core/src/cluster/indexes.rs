@@ -218,17 +218,13 @@ impl IndexDefinition {
         };
         Self::new(name, prefix, &fields, partition).ok()
     }
-}
 
-/// The methods of a definition that are not part of the released API.
-#[easy_ext::ext(IndexPatternExt)]
-pub impl IndexDefinition {
     /// Validates a definition that has a partition for each prefix that matches `pattern`.
     ///
     /// # Errors
     ///
     /// As [`IndexDefinition::new`].
-    fn with_pattern(name: &str, pattern: KeyPattern, fields: &[String]) -> Result<Self, String>
+    pub fn with_pattern(name: &str, pattern: KeyPattern, fields: &[String]) -> Result<Self, String>
     where
         Self: Sized,
     {
@@ -238,12 +234,12 @@ pub impl IndexDefinition {
     }
 
     /// Returns the pattern of the indexed keys, if the index has one.
-    fn pattern(&self) -> Option<&KeyPattern> {
+    pub fn pattern(&self) -> Option<&KeyPattern> {
         self.pattern.as_ref()
     }
 
     /// Returns the latest capability that a node needs to decode the definition.
-    fn capability(&self) -> Capability {
+    pub fn capability(&self) -> Capability {
         if self.pattern.is_some() {
             Capability::KeyPatterns
         } else if self.fields.iter().any(|field| field.collation() == Collation::Time) {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyGroups, placement_hash, slice_of};
-use crate::types::{GENERATION_STRIDE, ShardId, ShardIdExt as _};
+use crate::types::{GENERATION_STRIDE, ShardId};
 
 /// How a cluster divides its keys among shards. Only a resharding changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -47,36 +47,30 @@ use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
 pub use self::features::{Capability, Release, VersionGate};
-#[doc(hidden)]
+pub use self::indexes::IndexLimit;
 pub use self::indexes::{
     INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition,
 };
-pub use self::indexes::{IndexLimit, IndexPatternExt};
 pub use self::key_groups::{KeyGroups, placement_hash};
 pub use self::key_history::{HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy, PendingLimits};
 pub use self::key_pattern::KeyPattern;
-#[doc(hidden)]
 pub use self::key_scope::KeyScope;
-#[doc(hidden)]
 pub use self::layout::{ShardGroups, ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::quotas::{QUOTAS_MAX, Quota, QuotaCatalog, TENANTS_PER_KEY_MAX};
 pub use self::ring::{key_hash, slice_of};
-#[doc(hidden)]
+pub use self::state::HistoryLimits;
 pub use self::state::{
-    BackupJob, BackupJobs, CheckOutcome, ClusterStateReshardingExt, ContinuousBackup, FailedBackup,
-    NodeMemory, SplitPostponement, SplitPreference, SplitRequest,
+    BackupJob, BackupJobs, CheckOutcome, ContinuousBackup, FailedBackup, SplitPostponement,
+    SplitPreference, SplitRequest,
 };
 pub use self::state::{
-    BackupPlan, BaseRecords, ClusterState, CompletedBackup, EtcdMembers, JoiningNode, NODES_MAX,
-    NodeLifecycle, NodeRecord, ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings,
-    Shard, TransitionError, UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
+    BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
+    ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
+    UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
 };
-pub use self::state::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
-pub use self::state::{
-    ClusterStateHistoryExt, ClusterStateLeaderZonesExt, ClusterStateQuotasExt, HistoryLimits,
-};
+pub use self::state::{ChangePosition, SwitchRecord};
 use crate::util::coding::put_slice;
 
 /// Longest name of a node or a zone.

@@ -78,27 +78,19 @@ mod version;
 mod wiped;
 mod zone_diversity;
 
-#[doc(hidden)]
-pub use self::backup_jobs::{BackupJob, BackupJobs, BaseRecords, FailedBackup};
+pub use self::backup_jobs::{BackupJob, BackupJobs, FailedBackup};
 pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
-#[doc(hidden)]
 pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
-#[doc(hidden)]
 pub use self::continuous_backup::ContinuousBackup;
-pub use self::etcd_members::{EtcdMembers, automatic_factor};
+pub use self::etcd_members::automatic_factor;
 use self::etcd_mode::EtcdMode;
-pub use self::key_history::{ClusterStateHistoryExt, HistoryLimits};
-pub use self::leader_zones::ClusterStateLeaderZonesExt;
-pub use self::node_memory::NodeMemory;
-pub use self::quotas::ClusterStateQuotasExt;
-pub use self::resharding::ClusterStateReshardingExt;
+pub use self::key_history::HistoryLimits;
 use self::resharding::Resharding;
 use self::split_cancellation::SplitCancellation;
 pub use self::split_plan::{SplitPreference, SplitRequest};
-#[doc(hidden)]
 pub use self::split_postponement::SplitPostponement;
-pub use self::switches::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
+pub use self::switches::{ChangePosition, SwitchRecord};
 pub use self::unsplit::UnsplitShard;
 use self::wiped::Absence;
 pub use self::wiped::needs_renewal;

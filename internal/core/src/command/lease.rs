@@ -173,7 +173,6 @@ pub enum LeaseBacklog {
 /// The owner of the leases that were migrated from etcd, which has no owners. Every user who may write
 /// the keys of such a lease may use it. No principal ends with a line feed, and the text before the
 /// line feed is shown as the owner's name.
-#[doc(hidden)]
 pub const MIGRATED_OWNER: &str = "(migrated)\n";
 
 impl LeaseUser {

@@ -7,9 +7,7 @@ mod attribution;
 mod change_log;
 mod detailed_step;
 mod encoding;
-#[doc(hidden)]
 pub mod etcd;
-#[doc(hidden)]
 pub mod fields;
 mod index;
 mod key_history;
@@ -23,33 +21,25 @@ mod txn_encoding;
 mod txn_step;
 mod txn_update;
 
-#[doc(hidden)]
 pub use self::attribution::{Attribution, AttributionFields, COMMENT_BYTES_MAX};
 pub use self::change_log::ChangeLogUpdate;
-#[doc(hidden)]
 pub use self::detailed_step::DetailedStep;
-#[doc(hidden)]
 pub use self::encoding::EntryRules;
 pub use self::encoding::{
     DecodeError, Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
     encode_proposal_with,
 };
-#[doc(hidden)]
 pub use self::index::{Backfill, IndexCommand};
-#[doc(hidden)]
 pub use self::key_history::KeyHistoryCommand;
-#[doc(hidden)]
 pub use self::lease::MIGRATED_OWNER;
 pub use self::lease::{
     LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
     lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
 };
 pub use self::lease_scope::LeaseScope;
-#[doc(hidden)]
 pub use self::quota_violation::{
     OperationViolation, QuotaBalance, QuotaFindings, QuotaLimit, QuotaViolation,
 };
-#[doc(hidden)]
 pub use self::quotas::{QuotaCommand, QuotaMark, RecountStep};
 pub use self::split::{CopiedRow, Reshard, Split};
 pub use self::txn::{
@@ -59,9 +49,7 @@ pub use self::txn_step::{
     Commit, CommitDecision, ParticipantResults, Prepare, PrepareNumber, PrepareNumbers,
     PreparedResult, TxnId, TxnStep, TxnStepResult,
 };
-#[doc(hidden)]
 pub use self::txn_step::{put_votes, read_votes};
-#[doc(hidden)]
 pub use self::txn_update::Update;
 
 use self::etcd::{EtcdCommand, EtcdOutcome};

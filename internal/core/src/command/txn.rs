@@ -40,10 +40,8 @@ pub enum Predicate {
     /// The key has this value, of the same kind and byte for byte.
     Value(Value),
     /// The key's document passes this test.
-    #[doc(hidden)]
     Field(Box<FieldTest>),
     /// The key is attached to this lease.
-    #[doc(hidden)]
     Lease(LeaseId),
 }
 
@@ -77,7 +75,6 @@ pub enum Operation {
         by: i64,
     },
     /// Edits a document or its lifetime.
-    #[doc(hidden)]
     Update {
         /// The key.
         key: Key,
@@ -136,7 +133,6 @@ pub enum OperationError {
         actual: Version,
     },
     /// A patch, or an add with a pointer, does not apply to the document.
-    #[doc(hidden)]
     Edit(PatchError),
 }
 
@@ -161,7 +157,6 @@ pub enum OperationResult {
     /// The expiry is set. The key still has this version.
     Touch(Version),
     /// As [`Self::Get`], for a key that is attached to a lease.
-    #[doc(hidden)]
     GetLeased(FoundValue, LeaseId),
 }
 
@@ -180,7 +175,6 @@ impl Txn {
     /// Creates a transaction that stores a batch atomically. Batches arrive as unordered maps, so
     /// the keys are sorted to give every retry the same fingerprint (the hash that identifies an
     /// idempotent retry).
-    #[doc(hidden)]
     pub fn of_batch(mut entries: Vec<(Key, Value)>, ttl: Option<TtlSeconds>) -> Self {
         entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         let put = |(key, value)| Operation::Put { key, value, ttl };
@@ -194,7 +188,6 @@ impl Txn {
     }
 
     /// Returns the leases of the puts in both branches, each with the put's key.
-    #[doc(hidden)]
     pub fn leases(&self) -> impl Iterator<Item = (&Key, &LeaseRef)> {
         self.operations.iter().chain(&self.otherwise).filter_map(|operation| {
             let Operation::Update { key, update, .. } = operation else { return None };
@@ -204,7 +197,6 @@ impl Txn {
     }
 
     /// As [`Self::leases`], for marking the leases as verified.
-    #[doc(hidden)]
     pub fn leases_mut(&mut self) -> impl Iterator<Item = (&Key, &mut LeaseRef)> {
         self.operations.iter_mut().chain(&mut self.otherwise).filter_map(|operation| {
             let Operation::Update { key, update, .. } = operation else { return None };
@@ -215,7 +207,6 @@ impl Txn {
 
     /// True if the transaction has an update, a field condition or a lease condition, which nodes
     /// of cluster version 2 cannot decode.
-    #[doc(hidden)]
     pub fn needs_version_3(&self) -> bool {
         let mut tests = self.conditions.iter().map(|condition| &condition.test);
         let mut operations = self.operations.iter().chain(&self.otherwise);
@@ -264,7 +255,6 @@ impl Operation {
 
 impl TxnOutcome {
     /// True if all conditions held.
-    #[doc(hidden)]
     pub const fn succeeded(&self) -> bool {
         match *self {
             Self::Done { succeeded, .. } | Self::Refused { succeeded, .. } => succeeded,
@@ -273,7 +263,6 @@ impl TxnOutcome {
 
     /// Returns the outcome without the values that its get operations read. The shard stores this
     /// form to answer idempotent retries.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_found(mut self) -> Self {
         if let Self::Done { results, .. } = &mut self {
@@ -289,13 +278,11 @@ impl TxnOutcome {
 
 impl OperationResult {
     /// True if this is the result of a get.
-    #[doc(hidden)]
     pub const fn is_get(&self) -> bool {
         matches!(self, Self::Get(_) | Self::GetLeased(..))
     }
 
     /// Returns the size of the value that a get found, or 0.
-    #[doc(hidden)]
     pub fn found_bytes(&self) -> usize {
         match self {
             Self::Get(Some(found)) | Self::GetLeased(found, _) => found.value.bytes().len(),

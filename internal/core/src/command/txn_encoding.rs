@@ -72,7 +72,6 @@ const FOUND_LEASED: u8 = 8;
 
 impl Txn {
     /// Encodes the transaction.
-    #[doc(hidden)]
     pub fn encode(&self) -> Vec<u8> {
         let mut buffer = Vec::with_capacity(self.size_bytes() + 64);
         self.put(&mut buffer);
@@ -80,7 +79,6 @@ impl Txn {
     }
 
     /// Returns the bytes that identify an idempotent retry of the transaction.
-    #[doc(hidden)]
     pub fn fingerprint_input(&self) -> Vec<u8> {
         // The fingerprints that cluster version 2 has stored include the size limit.
         let purpose = if self.needs_version_3() { Purpose::Fingerprint } else { Purpose::Log };
@@ -212,7 +210,6 @@ impl Operation {
 
 impl TxnOutcome {
     /// Appends the encoded outcome to `buffer`.
-    #[doc(hidden)]
     pub fn put(&self, buffer: &mut Vec<u8>) {
         let (succeeded, failed, results) = match self {
             Self::Refused { succeeded, operation, why } => {
@@ -234,7 +231,6 @@ impl TxnOutcome {
     }
 
     /// Decodes a transaction outcome, copying its values out of the input buffer.
-    #[doc(hidden)]
     pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
         let succeeded = match cursor.u8()? {
             REFUSED => {

@@ -373,7 +373,6 @@ impl TxnStepResult {
 }
 
 /// Encodes the sequence numbers of the participants' prepare steps, and appends them to `buffer`.
-#[doc(hidden)]
 pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, PrepareNumber)]) {
     put_varint(buffer, votes.len() as u64);
     for (shard, vote) in votes {
@@ -383,7 +382,6 @@ pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, PrepareNumber)]) {
 }
 
 /// Reads what [`put_votes`] wrote.
-#[doc(hidden)]
 pub fn read_votes(cursor: &mut Cursor<'_>) -> Option<PrepareNumbers> {
     read_many(cursor, |cursor| Some((read_shard(cursor)?, cursor.varint()?)))
 }

@@ -45,29 +45,27 @@ impl Cause {
     }
 }
 
-/// The unreleased methods of [`Error`].
-#[easy_ext::ext(ErrorExt)]
-pub impl Error {
+impl Error {
     /// True if the error was created on this node with `cause`.
-    fn is_caused_by(&self, cause: Cause) -> bool {
+    pub fn is_caused_by(&self, cause: Cause) -> bool {
         self.0.cause == Some(cause)
     }
 
     /// Attaches the usage of a full tenant, and the history's share of it. Unlike metadata, they are
     /// not sent to the client.
-    fn with_tenant_usage(self, used: u64, history_bytes: u64) -> Error {
+    pub fn with_tenant_usage(self, used: u64, history_bytes: u64) -> Error {
         let mut error = self;
         error.0.tenant_usage = Some((used, history_bytes));
         error
     }
 
     /// Returns the usage that [`Self::with_tenant_usage`] has attached.
-    fn tenant_usage(&self) -> Option<(u64, u64)> {
+    pub fn tenant_usage(&self) -> Option<(u64, u64)> {
         self.0.tenant_usage
     }
 
     /// Returns an error with another message, and the same reason, cause, delay and metadata.
-    fn reworded(&self, message: String) -> Error {
+    pub fn reworded(&self, message: String) -> Error {
         let mut error = Error::new(self.reason(), message);
         error.0.cause = self.0.cause;
         error.0.retry_after = self.0.retry_after;
@@ -78,7 +76,7 @@ pub impl Error {
 
     /// As [`Self::reworded`], for a write of which other parts were applied. The reason becomes
     /// OUTCOME_UNKNOWN, because the original reason promises that nothing was applied.
-    fn after_partial_write(&self, message: String) -> Error {
+    pub fn after_partial_write(&self, message: String) -> Error {
         let mut error = self.reworded(message);
         error.0.reason = Reason::OutcomeUnknown;
         error
@@ -86,7 +84,7 @@ pub impl Error {
 
     /// Attributes the error to a `part` of a request, which prefixes the message. The metadata
     /// entry comes first, so that a more specific entry of the same name overrides it.
-    fn in_part(&self, part: impl fmt::Display, name: &'static str, value: &str) -> Error {
+    pub fn in_part(&self, part: impl fmt::Display, name: &'static str, value: &str) -> Error {
         let mut error = self.reworded(format!("{part}: {}", self.message()));
         error.0.metadata.insert(0, (name, value.to_owned()));
         error

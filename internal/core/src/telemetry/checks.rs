@@ -9,7 +9,6 @@ const RESULTS: [&str; 6] =
     ["consistent", "inconclusive", "corrupt", "diverged", "no_majority", "index_mismatch"];
 
 /// A node's counters for consistency checks.
-#[doc(hidden)]
 pub struct CheckMetrics {
     results: IntCounterVec,
     /// Replicas on this node that a check has marked for replacement.

@@ -7,7 +7,6 @@ use prometheus::{IntCounter, IntCounterVec, Opts};
 const SOURCES: [&str; 2] = ["scan", "index"];
 
 /// A node's counters for secondary indexes.
-#[doc(hidden)]
 pub struct IndexMetrics {
     pages: IntCounterVec,
     rows: IntCounterVec,
@@ -59,13 +58,9 @@ impl IndexMetrics {
             Box::new(self.backfilled.clone()),
         ]
     }
-}
 
-/// The methods of `IndexMetrics` that are not released API.
-#[easy_ext::ext(IndexMetricsExt)]
-pub impl IndexMetrics {
     /// Counts the rows other than documents that a page has read.
-    fn count_overhead(&self, entries_examined: u64, rows_skipped: u64) {
+    pub fn count_overhead(&self, entries_examined: u64, rows_skipped: u64) {
         self.entries.inc_by(entries_examined);
         self.skipped.inc_by(rows_skipped);
     }

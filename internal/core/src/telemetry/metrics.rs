@@ -60,7 +60,6 @@ impl Operation {
     }
 
     /// Returns the latency bucket counts over all outcomes, and the number of errors.
-    #[doc(hidden)]
     pub fn times(&self) -> (Vec<u64>, u64) {
         let error = self.error.totals();
         let all = self.ok.totals().and(&self.invalid.totals()).and(&error);
@@ -221,7 +220,6 @@ impl Metrics {
     }
 
     /// Counts a pipeline request with this many calls.
-    #[doc(hidden)]
     pub fn pipelined(&self, calls: usize) {
         self.pipeline_requests.inc();
         self.pipelined_calls.inc_by(calls as u64);

@@ -87,7 +87,6 @@ impl Counts {
 /// Estimates a quantile of a histogram, interpolating linearly within a bucket. `part` selects the
 /// quantile, for example 0.99. `counts[n]` is the bucket whose upper bound is `2^n` microseconds.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
-#[doc(hidden)]
 pub fn quantile(counts: &[u64], part: f64) -> Option<Duration> {
     let all: u64 = counts.iter().sum();
     let rank = part * all as f64;

@@ -37,7 +37,6 @@ impl Handles {
 }
 
 /// Returns the resident memory of this process, or `None` if it is unavailable.
-#[doc(hidden)]
 pub fn resident_memory_bytes() -> Option<f64> {
     status_bytes("VmRSS:")
 }

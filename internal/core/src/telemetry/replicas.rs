@@ -30,15 +30,11 @@ pub struct ReplicaMetrics {
     pub held: Histogram,
     /// Attempts of cross-shard transactions that were aborted and retried.
     pub txn_retries: IntCounter,
-    #[doc(hidden)]
     pub checks: CheckMetrics,
-    #[doc(hidden)]
     pub indexes: IndexMetrics,
     /// Leases in the shards that this node leads.
-    #[doc(hidden)]
     pub leases: IntGauge,
     /// Leases that this node has expired.
-    #[doc(hidden)]
     pub lease_expirations: IntCounter,
     snapshots: IntCounterVec,
 }

@@ -48,13 +48,9 @@ impl Subject {
     pub fn first_of(key: Option<&str>, count: usize) -> Self {
         Self { more: count.saturating_sub(1), ..Self::of(key.unwrap_or_default()) }
     }
-}
 
-/// The unreleased methods of [`Subject`].
-#[easy_ext::ext(SubjectExt)]
-pub impl Subject {
     /// Like [`Subject::of`], for the native form of an etcd key, which is what permissions refer to.
-    fn of_etcd_key(key: &[u8]) -> Self {
+    pub fn of_etcd_key(key: &[u8]) -> Self {
         let head = &key[..key.len().min(KEY_BYTES_MAX + 1)];
         if let (true, Ok(text)) = (head.is_ascii(), str::from_utf8(head)) {
             return Self::of(text);
@@ -69,12 +65,12 @@ pub impl Subject {
     }
 
     /// Returns the part of the first key that was kept.
-    fn key_bytes(&self) -> &[u8] {
+    pub fn key_bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 
     /// Returns the first key. A truncated key ends with `…`.
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let text = String::from_utf8_lossy(&self.bytes[..self.length]);
         if self.is_cut { format!("{text}…") } else { text.into_owned() }
     }
@@ -161,11 +157,8 @@ impl SlowList {
     pub fn new(line_from: Option<Duration>) -> Self {
         Self::with_threshold(line_from)
     }
-}
 
-impl SlowList {
     /// Like [`SlowList::new`], for any operation type.
-    #[doc(hidden)]
     pub fn with_threshold(line_from: Option<Duration>) -> Self {
         Self {
             origin: Instant::now(),
@@ -250,14 +243,15 @@ impl SlowList {
     fn seconds(&self, at: Instant) -> u64 {
         at.saturating_duration_since(self.origin).as_secs()
     }
-}
 
-/// The unreleased methods of [`SlowList`].
-#[easy_ext::ext(SlowListExt)]
-pub impl SlowList {
     /// Like [`SlowList::note`], for a call that may have a user.
     #[inline]
-    fn note_by(&self, user: Option<&str>, call: &FinishedCall, subject: impl FnOnce() -> Subject) {
+    pub fn note_by(
+        &self,
+        user: Option<&str>,
+        call: &FinishedCall,
+        subject: impl FnOnce() -> Subject,
+    ) {
         if self.line_from.is_some_and(|least| call.took >= least) {
             self.log_call(user, call);
         }
@@ -269,7 +263,7 @@ pub impl SlowList {
     }
 
     /// Like [`SlowList::calls`], with each call's user, which is empty if the call had none.
-    fn calls_with_users(&self) -> Vec<(SlowCall, String)> {
+    pub fn calls_with_users(&self) -> Vec<(SlowCall, String)> {
         let mut kept = self.kept.lock();
         self.evict_expired(&mut kept, Instant::now());
         kept.iter().map(|kept| (kept.call.clone(), kept.user.clone())).collect()

@@ -93,13 +93,9 @@ impl Timings {
         }
         totals
     }
-}
 
-/// The internal methods of [`Timings`].
-#[easy_ext::ext(TimingsExt)]
-pub impl Timings {
     /// Returns the counts as a Prometheus histogram in seconds.
-    fn histogram(&self) -> proto::Histogram {
+    pub fn histogram(&self) -> proto::Histogram {
         self.totals().to_proto()
     }
 }

@@ -44,10 +44,9 @@ impl ClientActivity {
     }
 }
 
-#[easy_ext::ext(NodeActivityExt)]
-pub impl Node {
+impl Node {
     /// True if clients have read or written since the previous call, or shortly before it.
-    fn has_active_clients(&self, metrics: &Metrics) -> bool {
+    pub fn has_active_clients(&self, metrics: &Metrics) -> bool {
         let mut sample = self.activity.last_sample.lock();
         let local_requests = local_requests(metrics);
         let has_peer_request = self.activity.has_peer_request.swap(false, Ordering::Relaxed);

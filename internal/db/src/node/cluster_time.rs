@@ -4,17 +4,15 @@
 use std::sync::atomic::Ordering;
 
 use super::Node;
-use crate::cluster::ClusterStateHistoryExt as _;
 use crate::command::{Command, KeyHistoryCommand};
 use crate::util::time::Timestamp;
 
 /// A smaller deviation from the median is ignored, because link delays distort the measurement.
 const DEVIATION_MIN_MS: i64 = 500;
 
-#[easy_ext::ext(NodeClusterTimeExt)]
-pub impl Node {
+impl Node {
     /// Returns the wall time, corrected by the last [`Node::measure_cluster_time`].
-    fn cluster_time(&self) -> Timestamp {
+    pub fn cluster_time(&self) -> Timestamp {
         let correction_ms = self.clock_correction_ms.load(Ordering::Relaxed);
         Timestamp::from_millis(
             self.settings.clock.now().as_millis().saturating_add_signed(correction_ms),
@@ -22,14 +20,12 @@ pub impl Node {
     }
 
     /// Returns the command that reports the time to a shard's history clock, if the shards use theirs.
-    fn history_time_report(&self) -> Option<Command> {
+    pub fn history_time_report(&self) -> Option<Command> {
         let state = self.meta.state().filter(|state| state.key_history().uses_clock())?;
         let now = state.key_history().times.time_of(self.cluster_time());
         Some(KeyHistoryCommand::AdvanceClock(now).into())
     }
-}
 
-impl Node {
     /// Compares this node's wall clock with those of its peers.
     pub(crate) fn measure_cluster_time(&self) {
         let correction_ms = correction_ms(self.settings.transport.clock_offsets_ms());

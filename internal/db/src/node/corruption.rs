@@ -276,13 +276,10 @@ impl Node {
             });
         }
     }
-}
 
-#[easy_ext::ext(NodeCorruptionExt)]
-pub impl Node {
     /// Records corruption in a running replica that its engine has not detected, so that the
     /// replica is replaced. Does nothing if the replica has left this node.
-    fn record_corruption(&self, id: GroupId, replica: ReplicaId, what: String) {
+    pub fn record_corruption(&self, id: GroupId, replica: ReplicaId, what: String) {
         let mut damages = self.corrupt_replicas.lock();
         if self.replica_with_id(id, replica).is_ok() {
             damages.entry(id).or_insert_with(|| {
@@ -294,14 +291,14 @@ pub impl Node {
 
     /// Requests a scrub of the local replicas that `is_affected` selects, after a reader of whole
     /// files has failed. Corruption that the scrub confirms is repaired like that of a failed read.
-    fn suspect_corruption(&self, is_affected: &dyn Fn(GroupId) -> bool) {
+    pub fn suspect_corruption(&self, is_affected: &dyn Fn(GroupId) -> bool) {
         for (_, replica) in self.replicas.load().iter().filter(|(id, _)| is_affected(**id)) {
             replica.state().suspicion.raise();
         }
     }
 
     /// Returns true if this node has recorded `replica` as corrupt.
-    fn is_corrupt(&self, id: GroupId, replica: ReplicaId) -> bool {
+    pub fn is_corrupt(&self, id: GroupId, replica: ReplicaId) -> bool {
         self.corrupt_replicas.lock().get(&id).is_some_and(|damage| damage.replica == replica)
     }
 }

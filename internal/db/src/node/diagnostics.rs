@@ -12,7 +12,6 @@ use futures::future::join_all;
 use super::Node;
 use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::node::peer_rpc::{Encoding, PeerRpc};
-use crate::prelude::*;
 use crate::proto::admin::{NodeHealth, PeerLink};
 use crate::raft::ask::AskKind;
 use crate::raft::health::{LinkFault, LinkHealth, LinkState};
@@ -44,22 +43,19 @@ impl Node {
         report.links = self.describe_links();
         LINKS.encode_response(&report)
     }
-}
 
-#[easy_ext::ext(NodeDiagnosticsExt)]
-pub impl Node {
     /// Returns the time to add to the timeout of a request to `peer`, because of its distance.
-    fn round_trip_allowance(&self, peer: &NodeName) -> Duration {
+    pub fn round_trip_allowance(&self, peer: &NodeName) -> Duration {
         self.links().get(peer).map_or(Duration::ZERO, allowance)
     }
 
     /// Returns true if the link to `peer` is down, although other nodes reach the peer.
-    fn is_severed_from(&self, peer: &NodeName) -> bool {
+    pub fn is_severed_from(&self, peer: &NodeName) -> bool {
         self.health.link_fault(peer) == Some(LinkFault::Severed)
     }
 
     /// Returns this node's links, ordered by peer.
-    fn describe_links(&self) -> Vec<PeerLink> {
+    pub fn describe_links(&self) -> Vec<PeerLink> {
         let describe = |(peer, health): (NodeName, LinkHealth)| {
             let mut link = PeerLink::default();
             // The transport detects immediately that a peer has exited, and the link's meter only later.
@@ -76,7 +72,7 @@ pub impl Node {
     }
 
     /// Returns the links of each peer that responds. Empty below cluster version 5.
-    async fn collect_links(&self) -> BTreeMap<String, Vec<PeerLink>> {
+    pub async fn collect_links(&self) -> BTreeMap<String, Vec<PeerLink>> {
         if !self.meta.state().is_some_and(|state| state.has_capability(Capability::LinkHealth)) {
             return BTreeMap::new();
         }

@@ -12,7 +12,6 @@ use super::disk_pressure::DISK_FULL_NOTICE;
 use super::space_recovery::SIZE_REQUEST;
 use super::{Node, users};
 use crate::peers::transport::{Receiver, RequestHandler};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
 use crate::raft::files::{directory_bytes, remove_files};

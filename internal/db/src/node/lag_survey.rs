@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Node;
 use crate::cluster::Replicas;
-use crate::prelude::*;
 use crate::raft::message::Envelope;
 use crate::raft::replica::clock_sync::request_applied_index;
 use crate::raft::types::{GroupId, NodeName, ReplicaId};

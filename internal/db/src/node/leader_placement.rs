@@ -19,8 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Node;
 use super::leader_transfer::transfer;
-use crate::cluster::{ClusterState, ClusterStateLeaderZonesExt as _};
-use crate::prelude::*;
+use crate::cluster::ClusterState;
 use crate::raft::Replica;
 use crate::raft::types::{GroupId, NodeName, next_heartbeat, spawn};
 use crate::types::ShardId;

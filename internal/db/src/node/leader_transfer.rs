@@ -11,7 +11,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Node;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::types::NodeName;
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use tokio::time::sleep;
 
 use super::Node;
-use crate::cluster::NodeMemory as _;
 
 /// Runs until the node stops.
 pub(super) async fn exchange_sizes(node: Arc<Node>) {

@@ -31,14 +31,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::{Access, Document, Freshness};
-use crate::cluster::{
-    Capability, ClusterState, ClusterStateHistoryExt as _, TransitionError, VersionGate as _,
-};
+use crate::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::node::events::{Event, EventQueue, events_between};
 use crate::node::route::{RouteTable, ShardRoute};
-use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::raft::types::random_id;
 use crate::state_machine::record;
@@ -472,13 +469,10 @@ impl Meta {
             tokio::time::sleep(pause).await;
         }
     }
-}
 
-#[easy_ext::ext(MetaExt)]
-pub impl Meta {
     /// Returns whether the cluster keeps key history, without taking a lock.
     #[inline]
-    fn key_history_use(&self) -> KeyHistoryUse {
+    pub fn key_history_use(&self) -> KeyHistoryUse {
         KeyHistoryUse::ALL[usize::from(self.key_history_use.load(Ordering::Acquire))]
     }
 
@@ -489,7 +483,7 @@ pub impl Meta {
     /// # Errors
     ///
     /// As [`Meta::confirmed`].
-    async fn confirm_users(&self) -> Result<()> {
+    pub async fn confirm_users(&self) -> Result<()> {
         let confirmed = tokio::time::timeout(self.change_timeout, self.confirmed()).await;
         confirmed.map_err(|_| late())??;
         match self.reload_users(true) {

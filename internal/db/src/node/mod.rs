@@ -137,7 +137,6 @@ use crate::access::{Access, Document};
 use crate::cluster::{ClusterState, HistoryCatalog, KeyGroups, Replicas, VersionGate};
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::RequestHandler;
-use crate::prelude::*;
 use crate::raft::blocking::blocking;
 use crate::raft::health::HealthTable;
 use crate::raft::log::LogStore;
@@ -426,12 +425,9 @@ impl Node {
         let replicas = self.replicas.load_full();
         join_all(replicas.values().map(|replica| replica.stop())).await;
     }
-}
 
-#[easy_ext::ext(NodeExt)]
-pub impl Node {
     /// The settings that all groups share.
-    fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
@@ -439,7 +435,7 @@ pub impl Node {
     /// `is_etcd_mode` is true if the data directory records etcd mode.
     ///
     /// The future is boxed, so that openraft is compiled in this crate instead of the caller's.
-    fn start_with(
+    pub fn start_with(
         downtime: Downtime,
         is_etcd_mode: bool,
         options: NodeOptions,
@@ -518,51 +514,51 @@ pub impl Node {
     }
 
     /// The queue in which this node records events.
-    fn events(&self) -> &Arc<EventQueue> {
+    pub fn events(&self) -> &Arc<EventQueue> {
         &self.meta.events
     }
 
     /// Returns the newest catalog of history policies that a replica on this node has applied.
-    fn newest_history_catalog(&self) -> Option<Arc<HistoryCatalog>> {
+    pub fn newest_history_catalog(&self) -> Option<Arc<HistoryCatalog>> {
         let replicas = self.replicas.load();
         let catalogs = replicas.values().filter_map(|replica| replica.state().key_history());
         catalogs.max_by_key(|catalog| catalog.generation)
     }
 
     /// True if this node knows that its cluster is in etcd mode.
-    fn is_etcd_mode(&self) -> bool {
+    pub fn is_etcd_mode(&self) -> bool {
         self.has_entered_etcd_mode() || self.meta.state().is_some_and(|state| state.is_etcd_mode())
     }
 
     /// Lets a node that has inherited etcd mode create its replica. The data directory must already
     /// record the mode.
-    fn enter_etcd_mode(&self) {
+    pub fn enter_etcd_mode(&self) {
         self.has_entered_etcd_mode.store(true, Ordering::Release);
     }
 
     /// The cluster's key group rule, once this node knows that the cluster is split.
-    fn key_groups(&self) -> Option<KeyGroups> {
+    pub fn key_groups(&self) -> Option<KeyGroups> {
         self.routes().first()?.key_groups()
     }
 
     /// Sets the node's split settings. Must be called at most once, before [`Node::start_tasks`].
-    fn set_split_policy(&self, policy: SplitPolicy) {
+    pub fn set_split_policy(&self, policy: SplitPolicy) {
         assert!(self.split_policy.set(policy).is_ok(), "the split policy is already set");
     }
 
     /// Lets this node's leaders waive their leases, so that a failover need not wait for them. Lease
     /// reads then use ReadIndex. Must be called before the node receives messages or starts its tasks.
-    fn disable_lease_reads(&self) {
+    pub fn disable_lease_reads(&self) {
         self.failover.enable_waivers();
     }
 
     /// The node's split settings.
-    fn split_policy(&self) -> SplitPolicy {
+    pub fn split_policy(&self) -> SplitPolicy {
         self.split_policy.get().copied().unwrap_or_default()
     }
 
     /// Like [`Node::answer_with`], with a handler for each protocol.
-    fn set_peer_handlers(&self, handlers: PeerHandlers) {
+    pub fn set_peer_handlers(&self, handlers: PeerHandlers) {
         let first = self.peer_handlers.set(handlers).is_ok();
         assert!(first, "the request handler is already set");
     }

@@ -13,7 +13,6 @@ use serde::de::DeserializeOwned;
 
 use super::Node;
 use crate::cluster::NodeName;
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::delivery::TRANSFER_MAX;
 

@@ -21,7 +21,6 @@ use super::stored_layout::{self, ReplicaProgress};
 use crate::access::Document;
 use crate::cluster::{ClusterState, NodeName, ShardGroups, ShardLayout};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::state::{StoredReplica, StoredReplicas};
 use crate::raft::types::GroupId;
 use crate::storage::Environment;
@@ -137,16 +136,13 @@ impl Recovery {
         }
         Ok(())
     }
-}
 
-#[easy_ext::ext(RecoveryExt)]
-pub impl Recovery {
     /// Like [`Recovery::plan`]. `recorded` is the newest layout in the nodes' identity files.
     ///
     /// # Errors
     ///
     /// See [`Recovery::plan`].
-    fn plan_with_layout(left: Vec<SurvivingNode>, recorded: Option<ShardGroups>) -> Result<Self>
+    pub fn plan_with_layout(left: Vec<SurvivingNode>, recorded: Option<ShardGroups>) -> Result<Self>
     where
         Self: Sized,
     {
@@ -166,24 +162,24 @@ pub impl Recovery {
     }
 
     /// The last known state of the old cluster.
-    fn cluster_state(&self) -> &ClusterState {
+    pub fn cluster_state(&self) -> &ClusterState {
         &self.state
     }
 
     /// The recovered shards.
-    fn groups(&self) -> ShardGroups {
+    pub fn groups(&self) -> ShardGroups {
         self.groups
     }
 
     /// The recovered shards, unless the configured shard count implies them.
-    fn custom_groups(&self) -> Option<ShardGroups> {
+    pub fn custom_groups(&self) -> Option<ShardGroups> {
         let configured = ShardLayout::ungrouped(self.state.unsplit_id().0);
         let default = ShardGroups::of_generation(0, configured);
         Some(self.groups).filter(|groups| !groups.is_initial() && *groups != default)
     }
 
     /// Describes the effects of an interrupted resharding or restore on the recovered data.
-    fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let layout = self.groups.layout;
         if Some(self.groups) == self.state.previous_groups() {
@@ -207,7 +203,7 @@ pub impl Recovery {
     }
 
     /// True if the recovered cluster is in etcd mode.
-    fn is_etcd_mode(&self) -> bool {
+    pub fn is_etcd_mode(&self) -> bool {
         self.state.is_etcd_mode()
     }
 }

@@ -38,7 +38,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::types::ShardId;
 use crate::util::fs::{FileSystem, inspect_sealed, read_sealed, write_sealed};

@@ -25,7 +25,6 @@ use crate::access::Document;
 use crate::cluster::{ClusterState, Replicas, ShardGroups};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::blocking::blocking;
 use crate::raft::files::remove_files;
 use crate::raft::replica::Replica;

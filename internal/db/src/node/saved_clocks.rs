@@ -34,7 +34,6 @@ use self::setback::{SKEW_MAX, Setback, SetbackTracker};
 use super::Node;
 use crate::cluster::{Capability, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::Settings;
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{ClockReading, SLEW_DIVISOR, STANDALONE_TOLERANCE};
@@ -308,12 +307,9 @@ impl Node {
             sleep(if is_saved { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
         }
     }
-}
 
-#[easy_ext::ext(NodeSavedClocksExt)]
-pub impl Node {
     /// Writes the file if it is outdated or the node `is_stopping`. Returns false if that fails.
-    fn save_clocks(&self, is_stopping: bool) -> bool {
+    pub fn save_clocks(&self, is_stopping: bool) -> bool {
         let machine = &self.settings.clock;
         let replicas = self.replicas();
         let peers_can_sync = self.has_capability(Capability::ClockSync)

@@ -41,7 +41,6 @@ use super::ShardRoute;
 use super::pause_budget::{COOLDOWN_MAX, PauseBudget};
 use super::write_barrier::{WriteBarrier, not_led};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::types::{LeaderId, spawn};
 
 /// Maximum duration of one write pause, regardless of how many snapshots and backups share it.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use super::{Node, ShardRoute};
-use crate::prelude::*;
 use crate::raft::types::NodeName;
 
 impl Node {
@@ -18,12 +17,9 @@ impl Node {
         let shards = self.shard_routes().filter(|route| !route.was_split() && !route.is_target());
         shards.chain([self.meta.route()]).collect()
     }
-}
 
-#[easy_ext::ext(NodeShutdownExt)]
-pub impl Node {
     /// Probes the voters of all groups, and returns the nodes that respond, including this node.
-    async fn responding_voters(&self) -> BTreeSet<NodeName> {
+    pub async fn responding_voters(&self) -> BTreeSet<NodeName> {
         let nodes: BTreeSet<_> =
             self.client_routes().into_iter().flat_map(|route| voters(route)).collect();
         let probes = nodes.into_iter().map(|node| async move {
@@ -33,7 +29,7 @@ pub impl Node {
     }
 
     /// Returns true if the `responding` nodes are a majority of every group that is in use.
-    fn has_all_quorums(&self, responding: &BTreeSet<NodeName>) -> bool {
+    pub fn has_all_quorums(&self, responding: &BTreeSet<NodeName>) -> bool {
         self.client_routes().into_iter().all(|route| {
             let voters = voters(route);
             voters.is_empty() || has_quorum(&voters, responding)
@@ -43,7 +39,7 @@ pub impl Node {
     /// Stops the groups in which the `responding` nodes are not a majority. Their queued requests
     /// fail with NOT_SERVING, and their uncommitted writes with OUTCOME_UNKNOWN. Returns true if no
     /// group has a quorum.
-    async fn stop_groups_without_quorum(&self, responding: &BTreeSet<NodeName>) -> bool {
+    pub async fn stop_groups_without_quorum(&self, responding: &BTreeSet<NodeName>) -> bool {
         let mut any_has_quorum = false;
         for route in self.client_routes() {
             let voters = voters(route);

@@ -21,7 +21,6 @@ use super::check::ReplicaStatus;
 use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;

@@ -24,7 +24,6 @@ use tokio::time::{sleep, timeout};
 use super::Node;
 use crate::cluster::ClusterState;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::blocking::blocking;
 use crate::raft::replica::{RETRY_PAUSE, Replica, StartMode};
 use crate::raft::types::{GroupId, ReplicaId};

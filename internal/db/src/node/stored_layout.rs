@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use super::meta::documents;
 use crate::cluster::{ClusterState, ShardGroups};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::raft::state::{CatchUpReport, is_engine_of};
 use crate::raft::types::GroupId;
 use crate::state_machine::ShardHeader;

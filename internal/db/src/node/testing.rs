@@ -19,7 +19,6 @@ use super::{Node, ShardRoute};
 use crate::cluster::{Incarnation, JoiningNode, Release, Weight};
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Transport};
-use crate::prelude::*;
 use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::replica::StartMode;
 use crate::raft::state::ReplicaState;
@@ -382,27 +381,26 @@ pub fn newcomer(name: &NodeName) -> JoiningNode {
 }
 
 /// The private parts of a node that simulations inspect.
-#[easy_ext::ext(NodeTestingExt)]
-pub impl Node {
-    fn environment(&self) -> &Arc<dyn Environment> {
+impl Node {
+    pub fn environment(&self) -> &Arc<dyn Environment> {
         &self.environment
     }
 
-    fn stopping(&self) -> &CancellationToken {
+    pub fn stopping(&self) -> &CancellationToken {
         &self.stopping
     }
 
-    fn log_store(&self) -> &LogStore {
+    pub fn log_store(&self) -> &LogStore {
         &self.log
     }
 
     /// Returns the groups in the replica table, in order.
-    fn recorded_groups(&self) -> Vec<GroupId> {
+    pub fn recorded_groups(&self) -> Vec<GroupId> {
         self.table.lock().held().into_keys().collect()
     }
 
     /// Returns all routes, including those of retired shards.
-    fn allocated_routes(&self) -> Vec<Weak<ShardRoute>> {
+    pub fn allocated_routes(&self) -> Vec<Weak<ShardRoute>> {
         self.routes.all().into_iter().map(Arc::downgrade).collect()
     }
 }

@@ -23,7 +23,6 @@ use super::{Meta, Node};
 use crate::access::Document;
 use crate::cluster::{NodeName, TransitionError, list};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
 use crate::util::coding::{Cursor, put_varint};
@@ -154,12 +153,9 @@ impl Node {
         }))
         .await
     }
-}
 
-#[easy_ext::ext(NodeUsersExt)]
-pub impl Node {
     /// The first half of [`Node::change_users`], which commits the change.
-    async fn commit_users<T>(
+    pub async fn commit_users<T>(
         &self,
         transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
@@ -181,7 +177,7 @@ pub impl Node {
 
     /// Waits until all reachable nodes have applied the committed changes to the users. Returns the
     /// members that did not confirm them.
-    async fn propagate_users(&self) -> Vec<NodeName> {
+    pub async fn propagate_users(&self) -> Vec<NodeName> {
         let mut confirmed = Vec::new();
         // If the read fails, the committed version is unknown, so no node can confirm it.
         if self.meta.confirm_users().await.is_ok() {
@@ -196,7 +192,7 @@ pub impl Node {
 
     /// True if this node has validated its cached user list against the meta group recently enough
     /// to trust the list.
-    fn trusts_users(&self) -> bool {
+    pub fn trusts_users(&self) -> bool {
         self.meta.freshness().is_fresh(|| self.settings.clock.steady())
     }
 }

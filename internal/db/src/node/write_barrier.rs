@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::{Node, ShardRoute};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::raft::types::{GroupId, LeaderId};
 use crate::types::ShardId;

@@ -240,42 +240,39 @@ impl DiskSpace {
         let free = recent.map_or_else(|| self.free_bytes(), |(_, free)| free);
         bytes <= free.saturating_sub(self.reservations.bytes()).saturating_sub(self.free_min) / 4
     }
-}
 
-#[easy_ext::ext(DiskSpaceExt)]
-pub impl DiskSpace {
     /// Returns true if temporary files may grow by `bytes`. They must not cause
     /// [`DiskPressure::Low`], which shortens the change logs.
-    fn admit_temporary(&self, bytes: u64) -> bool {
+    pub fn admit_temporary(&self, bytes: u64) -> bool {
         self.take_space(bytes, self.free_min.saturating_add(self.free_min.min(AMPLE_BYTES)))
     }
 
     /// Returns the admission control for files in other directories, such as backups.
-    fn reserve_guard(&self) -> ReserveGuard {
+    pub fn reserve_guard(&self) -> ReserveGuard {
         let fs = Arc::clone(&self.fs);
         ReserveGuard { fs, data: self.directory.clone(), free_min: self.free_min }
     }
 
     /// True if a lack of space has just stopped a write, or would stop that write again. The free
     /// space alone does not show this, because rejections keep it above the reserve.
-    fn rejects_writes(&self) -> bool {
+    pub fn rejects_writes(&self) -> bool {
         let Some((at, needed)) = *self.shortage.lock() else { return false };
         let age = at.elapsed();
         age < SHORTAGE_REPORT_MIN || age < SHORTAGE_REPORT_MAX && !self.take_space(0, needed)
     }
 
     /// Queries the free space above the reserve.
-    fn spare_bytes(&self) -> u64 {
+    pub fn spare_bytes(&self) -> u64 {
         self.free_bytes().saturating_sub(self.free_min)
     }
 
     /// Returns the latest result of [`DiskSpace::pressure`], without a system call.
-    fn last_pressure(&self) -> DiskPressure {
+    pub fn last_pressure(&self) -> DiskPressure {
         *self.last_pressure.lock()
     }
 
     /// Records that `node` has reported a full disk.
-    fn note_full_peer(&self, node: &NodeName) {
+    pub fn note_full_peer(&self, node: &NodeName) {
         self.full_peers.lock().insert(node.clone(), Instant::now());
     }
 }
@@ -286,7 +283,7 @@ mod tests {
 
     use super::*;
     use crate::telemetry::Alarms;
-    use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _};
+    use crate::telemetry::alarms::AlarmSignals;
     use crate::util::fs::sim::SimFileSystem;
 
     const MIB: u64 = 1 << 20;

@@ -22,7 +22,6 @@ mod encoding;
 pub(crate) mod entry_memory;
 pub mod files;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod guards;
 pub mod health;

@@ -83,16 +83,13 @@ pub struct Budget {
     pub(crate) entries: Arc<EntryMemory>,
 }
 
-#[easy_ext::ext(BudgetExt)]
-pub impl Budget {
+impl Budget {
     /// Sizes the memory for applying commands for a node that has `bytes` in total.
-    fn on_node_with(&self, bytes: u64) -> Budget {
+    pub fn on_node_with(&self, bytes: u64) -> Budget {
         let entries = Arc::new(EntryMemory::new(usize::try_from(bytes).unwrap_or(usize::MAX)));
         Budget { entries, ..self.clone() }
     }
-}
 
-impl Budget {
     /// A budget of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         let kibibytes = Arc::new(Semaphore::new(bytes_max / 1024));

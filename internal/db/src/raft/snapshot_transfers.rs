@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use super::types::ReplicaId;
-use crate::peers::{Progress, TransferStatus, TransferUrgency as _};
+use crate::peers::{Progress, TransferStatus};
 
 /// The in-flight snapshot transfers to followers.
 #[derive(Debug, Default)]

@@ -19,9 +19,7 @@ use kvstore_json::Field;
 use self::layout::{Coverage, Scope, common_prefix};
 use super::query::Query;
 use super::selection::Selection;
-use crate::cluster::{
-    INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexDefinition, IndexLimit, IndexPatternExt as _,
-};
+use crate::cluster::{INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexDefinition, IndexLimit};
 use crate::error::{Error, Reason};
 use crate::state_machine::indexes::ShardCatalog;
 use crate::storage::KeyRange;

@@ -15,9 +15,8 @@ use tokio::time::{Instant, timeout_at};
 use super::shard_map::ShardMap;
 use super::{Router, rejection_error, wait};
 use crate::command::{Change, Outcome, TtlSeconds};
-use crate::error::{Cause, Error, ErrorExt as _, Kind, Reason, Result};
+use crate::error::{Cause, Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::state_machine::Fingerprint;
 use crate::types::{Key, RequestId, Value};
 
@@ -250,21 +249,9 @@ impl Router {
             join_all(answers).await
         })
     }
-}
 
-/// Written without `easy_ext`, because the trait and its implementation need different `use` bounds.
-pub trait RouterBatchExt {
     /// Proposes a batch. If a switch rejects the batch, retries it in the new layout.
-    fn put_batch(
-        &self,
-        batch: Batch,
-        atomicity: Atomicity,
-        deadline: Instant,
-    ) -> Result<impl Future<Output = Result<u32>> + use<Self>>;
-}
-
-impl RouterBatchExt for Router {
-    fn put_batch(
+    pub fn put_batch(
         &self,
         batch: Batch,
         atomicity: Atomicity,

@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::cluster::NodeName;
-use crate::prelude::*;
 use crate::shard::Shard;
 use crate::types::ShardId;
 

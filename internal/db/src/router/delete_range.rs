@@ -18,7 +18,6 @@ use super::shard_map::ShardMap;
 use super::{Freshness, PageLimits, Query, ReadItem, ReadPage, Router, rejection_error, wait};
 use crate::command::{Change, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
-use crate::prelude::*;
 use crate::raft::types::random_id;
 use crate::types::{Key, RequestId, ShardId, Version};
 
@@ -134,7 +133,7 @@ impl Router {
         if keys.is_empty() {
             return Ok(None);
         }
-        let outcome = self.propose_delete(part, keys.clone(), deadline).await?;
+        let outcome = self.propose_delete_many(part, keys.clone(), deadline).await?;
         let done = part.count(outcome)?;
         Ok(if done >= keys.len() { None } else { keys.into_iter().nth(done.saturating_sub(1)) })
     }
@@ -146,7 +145,7 @@ impl Router {
             // Do not pipeline the first command, because it returns the version bound (`upto`) that
             // the later commands need.
             let count = if part.upto.is_some() { PIPELINED_MAX } else { 1 };
-            let propose = |key| self.propose_delete(part, vec![key], deadline);
+            let propose = |key| self.propose_delete_many(part, vec![key], deadline);
             let outcomes = join_all(keys.by_ref().take(count).map(propose)).await;
 
             let mut failure: Option<Error> = None;
@@ -162,7 +161,7 @@ impl Router {
         Ok(())
     }
 
-    async fn propose_delete(
+    async fn propose_delete_many(
         &self,
         part: &Part,
         keys: Vec<Key>,
@@ -173,13 +172,10 @@ impl Router {
         let command = self.command(change, RequestId::new(&random_id()));
         wait(self.shard_of_id(part.shard)?.propose_command(command)?, deadline).await
     }
-}
 
-#[easy_ext::ext(RouterDeleteRangeExt)]
-pub impl Router {
     /// As [`Router::delete_range`], with commands of the given size. Counts the deleted keys in
     /// `progress`, which the caller can still read after it has dropped the future.
-    async fn delete_range_with(
+    pub async fn delete_range_with(
         &self,
         range: Query,
         commands: DeleteCommands,

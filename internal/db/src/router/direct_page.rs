@@ -13,7 +13,6 @@ use super::query::{PageLimits, Query};
 use super::reads::{SHORT_MAX, prepared, should_try_elsewhere};
 use super::shard_map::ShardMap;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::shard::{Freshness, ReadHandle, ScannedDocument, ScannedRow};
 use crate::util::blocking::without_disk;
 
@@ -43,10 +42,9 @@ impl PageBuilder for Vec<ReadItem> {
     }
 }
 
-#[easy_ext::ext(RouterDirectPageExt)]
-pub impl Router {
+impl Router {
     /// Returns the first page of `query`, or `None` if the read must take the general path.
-    async fn direct_page(
+    pub async fn direct_page(
         &self,
         slices: ShardMap,
         query: &Query,

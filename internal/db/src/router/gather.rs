@@ -46,7 +46,6 @@ use crate::cluster::NodeName;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
-use crate::prelude::*;
 use crate::raft::delivery::TRANSFER_MAX;
 use crate::shard::Freshness;
 use crate::types::ShardId;

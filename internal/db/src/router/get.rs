@@ -13,7 +13,6 @@ use super::remote::KeyBatch;
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
 use crate::util::blocking::without_disk;
 
@@ -104,10 +103,7 @@ impl Router {
         let found = Box::pin(self.gather_resolved(&request, &shards, freshness, deadline)).await?;
         Ok(found.into_iter().flatten().next().map(|(_, document)| document))
     }
-}
 
-#[easy_ext::ext(RouterGetExt)]
-pub impl Router {
     /// Returns the document under `key`, or `None` if there is none.
     ///
     /// # Errors
@@ -115,7 +111,7 @@ pub impl Router {
     /// CORRUPTION or INTERNAL if the document cannot be read. READ_ONLY if it may have been lost in
     /// a disk failure. NO_LEADER, NO_QUORUM or NOT_SERVING if no node can read it before the
     /// deadline.
-    async fn read_key(
+    pub async fn read_key(
         &self,
         key: &[u8],
         freshness: Freshness,
@@ -138,7 +134,11 @@ pub impl Router {
     ///
     /// As [`Self::read_key`].
     #[inline]
-    fn read_key_now(&self, key: &[u8], freshness: Freshness) -> Result<Poll<Option<ReadDocument>>> {
+    pub fn read_key_now(
+        &self,
+        key: &[u8],
+        freshness: Freshness,
+    ) -> Result<Poll<Option<ReadDocument>>> {
         let shard = self.shard(key);
         match without_disk(|| shard.read_key_standalone(key)) {
             Some(Some(found)) => return Ok(Poll::Ready(found)),

@@ -18,7 +18,6 @@ use super::validate_response::validate_response;
 use super::{Freshness, Router};
 use crate::cluster::NodeName;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::shard::ReadHandle;
 use crate::types::ShardId;
 use crate::util::time::Timestamp;
@@ -127,13 +126,10 @@ impl Router {
             _ => None,
         }
     }
-}
 
-#[easy_ext::ext(RouterIndexStatisticsExt)]
-pub impl Router {
     /// Collects the statistics of the indexes `ids` from the cluster's `members`. Needs
     /// `Capability::FieldExpressions`.
-    async fn index_statistics(
+    pub async fn index_statistics(
         &self,
         ids: &[u64],
         members: &[NodeName],

@@ -12,7 +12,6 @@ use crate::cluster::{Capability, ClusterState, IndexCatalog};
 use crate::command::{Command, IndexCommand};
 use crate::error::Result;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::shard::{BuildState, Shard};
 use crate::state_machine::indexes::ShardCatalog;
@@ -61,14 +60,13 @@ impl Catalog for IndexCatalog {
     }
 }
 
-#[easy_ext::ext(RouterIndexesExt)]
-pub impl Router {
+impl Router {
     /// Returns the progress of each index in `catalog`, by id.
     ///
     /// # Errors
     ///
     /// NOT_SERVING before this node has joined its cluster.
-    async fn index_progress(
+    pub async fn index_progress(
         &self,
         catalog: &IndexCatalog,
         deadline: Instant,

@@ -11,7 +11,6 @@ use super::Router;
 use super::shard_map::ShardMap;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::node::{PerGeneration, ShardRoute};
-use crate::prelude::*;
 use crate::shard::Shard;
 use crate::types::ShardId;
 
@@ -121,25 +120,22 @@ impl Router {
         self.hub.retain(slices);
         self.lease_censuses.retain(slices);
     }
-}
 
-#[easy_ext::ext(RouterLayoutsExt)]
-pub impl Router {
     /// Returns a route for what all routes share, such as the node's settings. It may be retired.
     #[inline]
-    fn base_route(&self) -> &ShardRoute {
+    pub fn base_route(&self) -> &ShardRoute {
         self.table.first[0].route()
     }
 
     /// Returns the current layout.
     #[inline]
-    fn slices(&self) -> ShardMap {
+    pub fn slices(&self) -> ShardMap {
         self.base_route().current_groups().map_or(self.table.assumed, ShardMap::from)
     }
 
     /// Returns a shard of any layout. Fails with NOT_SERVING if the id is from a peer whose layout this
     /// node has missed or not learned yet.
-    fn shard_of_id(&self, id: ShardId) -> Result<&Shard> {
+    pub fn shard_of_id(&self, id: ShardId) -> Result<&Shard> {
         let shards = self.table.generation(id.generation()).unwrap_or_default();
         shards.get(id.position() as usize).ok_or_else(|| {
             Error::new(Reason::NotServing, format!("this node does not know the layout of {id}"))
@@ -148,7 +144,7 @@ pub impl Router {
 
     /// Returns the current shard of `key`.
     #[inline]
-    fn shard(&self, key: &[u8]) -> &Shard {
+    pub fn shard(&self, key: &[u8]) -> &Shard {
         let slices = self.slices();
         &self.shards_of(slices)[slices.position(key)]
     }

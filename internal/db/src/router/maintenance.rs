@@ -13,7 +13,6 @@ pub use super::catalogs::maintain_catalogs;
 pub use super::leases::timers::maintain_leases;
 use crate::cluster::{Capability, VersionGate as _};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::shard::{ChangeLogLimits, Shard};
 use crate::telemetry::Metrics;
 

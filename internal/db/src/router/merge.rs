@@ -15,7 +15,6 @@ use super::reads::SHORT_MAX;
 use super::select::{self, ScanReport};
 use crate::command::FoundValue;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::shard::{
     DocumentScan, ReadDocument, ScannedDocument, ScannedRow, ShardReader, key_text,
 };

@@ -24,7 +24,6 @@ pub(crate) mod direct_page;
 mod encoded_items;
 pub(crate) mod etcd;
 #[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
 pub mod fuzzing;
 mod gather;
 pub(crate) mod get;
@@ -108,7 +107,6 @@ use crate::budget::Account;
 use crate::cluster::{key_hash, slice_of};
 use crate::command::{Attribution, Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::state::count::ScanPacer;
 use crate::raft::write_order::Turn;
 pub use crate::shard::Freshness;
@@ -330,13 +328,10 @@ impl Router {
     pub fn shard_count(&self) -> u32 {
         self.slices().count
     }
-}
 
-#[easy_ext::ext(RouterExt)]
-pub impl Router {
     /// Like [`Router::put`], but the caller waits for the ticket and enforces `deadline`. A caller
     /// that pipelines the writes of a key orders them with `turn`.
-    fn propose_put(
+    pub fn propose_put(
         &self,
         put: Put,
         attribution: Option<Attribution>,
@@ -354,7 +349,7 @@ pub impl Router {
     }
 
     /// Like [`Router::delete`], but the caller waits for the ticket.
-    fn propose_delete(
+    pub fn propose_delete(
         &self,
         key: Key,
         if_version: Option<Version>,
@@ -372,14 +367,14 @@ pub impl Router {
 
     /// Returns a router that counts the memory of transaction coordinators and of watchers' reads
     /// against the client's `account`, because those tasks outlive the call that starts them.
-    fn charging(&self, account: Option<&Arc<Account>>) -> Self {
+    pub fn charging(&self, account: Option<&Arc<Account>>) -> Self {
         Self { account: account.cloned(), ..self.clone() }
     }
 
     /// Returns a router that attaches `attribution` to all commands of its writes.
     /// [`Self::propose_put`] and [`Self::propose_delete`] take theirs as an argument, which saves the
     /// clone of the router.
-    fn attributed(&self, attribution: Option<Attribution>) -> Cow<'_, Router> {
+    pub fn attributed(&self, attribution: Option<Attribution>) -> Cow<'_, Router> {
         if attribution == self.attribution {
             return Cow::Borrowed(self);
         }
@@ -387,7 +382,7 @@ pub impl Router {
     }
 
     /// Limits the memory in which this node caches recent changes for its watchers.
-    fn limit_watch_cache(&self, scale: impl FnOnce(usize) -> usize) {
+    pub fn limit_watch_cache(&self, scale: impl FnOnce(usize) -> usize) {
         self.hub.limit_cache(scale);
     }
 }

@@ -304,17 +304,14 @@ impl Query {
         }
         self
     }
-}
 
-#[easy_ext::ext(QueryExt)]
-pub impl Query {
     /// Lets the router return a page's items in [`super::ReadPage::encoded_items`].
-    fn allow_encoded_items(&mut self) {
+    pub fn allow_encoded_items(&mut self) {
         self.allows_encoded_items = true;
     }
 
     /// Adds a selection to a plain query, and ties the query's page tokens to that selection.
-    fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
+    pub fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
         if let Some(selection) = &selection {
             self.fingerprint = fingerprint_of(selection, self.fingerprint);
         }
@@ -322,7 +319,7 @@ pub impl Query {
     }
 
     /// The filter, projection and delimiter, unless this is a plain query.
-    fn selection(&self) -> Option<&Selection> {
+    pub fn selection(&self) -> Option<&Selection> {
         self.selection.as_deref()
     }
 }

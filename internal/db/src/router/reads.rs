@@ -23,14 +23,12 @@ use super::shard_map::ShardMap;
 use super::txn::decisions_of;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::shard::key_history::query::VersionPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::tenant_reads::QuotaReading;
 use crate::shard::usage::UsageReport;
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader};
 use crate::storage::KeyRange;
-use crate::telemetry::IndexMetricsExt as _;
 use crate::types::{Key, ShardId};
 use crate::util::blocking::without_disk;
 
@@ -409,17 +407,14 @@ impl Router {
         let route = self.shard_of_id(shard).ok().map(Shard::route);
         UnservedShard { shard, leader: route.and_then(|route| route.leader_elsewhere()) }
     }
-}
 
-#[easy_ext::ext(RouterReadsExt)]
-pub impl Router {
     /// Returns the documents under `keys` in request order, omitting missing keys. Unless the read
     /// is stale, it sees one point in time if all keys are in one shard.
     ///
     /// # Errors
     ///
-    /// As [`RouterGetExt::read_key`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
-    async fn read_keys(
+    /// As [`Router::read_key`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
+    pub async fn read_keys(
         &self,
         mut keys: Vec<Key>,
         bytes_max: usize,
@@ -441,8 +436,8 @@ pub impl Router {
     ///
     /// # Errors
     ///
-    /// As [`RouterGetExt::read_key`]; SNAPSHOT_GONE if the query's snapshot has expired.
-    async fn read_page(
+    /// As [`Router::read_key`]; SNAPSHOT_GONE if the query's snapshot has expired.
+    pub async fn read_page(
         &self,
         query: Query,
         limits: PageLimits,
@@ -457,7 +452,7 @@ pub impl Router {
     }
 
     /// As [`Self::read_page`], but linearizable only per key, which is cheaper under contention.
-    async fn read_page_per_key(
+    pub async fn read_page_per_key(
         &self,
         query: &Query,
         limits: PageLimits,
@@ -476,7 +471,7 @@ pub impl Router {
     /// # Errors
     ///
     /// As `read_key`.
-    async fn read_local(
+    pub async fn read_local(
         &self,
         request: &Arc<ReadRequest>,
         shards: &[ShardId],

@@ -22,7 +22,6 @@ use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
-use crate::prelude::*;
 use crate::shard::export;
 use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
@@ -64,12 +63,9 @@ impl RemoteReadServer {
     pub fn new(router: Router) -> Self {
         Self::scaled(router, |usual| usual)
     }
-}
 
-#[easy_ext::ext(RemoteReadServerExt)]
-pub impl RemoteReadServer {
     /// Like [`RemoteReadServer::new`], but `scale` adjusts the default memory budget to this node's memory.
-    fn scaled(router: Router, scale: impl FnOnce(usize) -> usize) -> Self {
+    pub fn scaled(router: Router, scale: impl FnOnce(usize) -> usize) -> Self {
         let bytes_max = scale(MEMORY_BUDGET_BYTES);
         let kibibytes = Semaphore::new(bytes_max.div_ceil(1024));
         Self(Arc::new(Inner { router, bytes_max, kibibytes }))

@@ -4,12 +4,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::state_machine::Changes;
 use crate::types::ShardId;
 
-#[easy_ext::ext(RouterRetiredLogsExt)]
-pub impl Router {
+impl Router {
     /// Reads about `bytes_max` bytes, up to 1 MiB, from the change log of a retired source. The
     /// result starts at the change `from`, and is empty only at the final position. Returns `None`
     /// if that change is permanently gone or never existed.
@@ -17,7 +15,7 @@ pub impl Router {
     /// # Errors
     ///
     /// NO_QUORUM, NO_LEADER or NOT_SERVING if a later call may succeed.
-    async fn read_retired_log(
+    pub async fn read_retired_log(
         &self,
         shard: ShardId,
         from: u64,

@@ -3,7 +3,6 @@
 use super::{Atomicity, Batch, Query, Router};
 use crate::cluster::placement_hash;
 use crate::node::request_mix::{RequestKind, RequestSampler};
-use crate::prelude::*;
 use crate::types::Key;
 
 impl Router {

@@ -45,7 +45,6 @@ use crate::command::TxnId;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::{PAUSE_MAX, PauseBudget};
-use crate::prelude::*;
 use crate::raft::state::views::View;
 use crate::raft::types::{random_id, spawn};
 use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo, decide};
@@ -500,16 +499,13 @@ impl Router {
         self.enforce_memory_limit();
         taken
     }
-}
 
-#[easy_ext::ext(RouterSnapshotExt)]
-pub impl Router {
-    /// As [`RouterReadsExt::read_keys`], but reads all `keys` at a single point in time.
+    /// As [`Router::read_keys`], but reads all `keys` at a single point in time.
     ///
     /// # Errors
     ///
-    /// As [`RouterReadsExt::read_keys`].
-    async fn read_keys_atomically(
+    /// As [`Router::read_keys`].
+    pub async fn read_keys_atomically(
         &self,
         mut keys: Vec<Key>,
         bytes_max: usize,
@@ -537,12 +533,12 @@ pub impl Router {
     }
 
     /// Limits the bytes of flushed memtables that this node's snapshots keep in memory.
-    fn limit_snapshot_memory(&self, bytes_max: usize) {
+    pub fn limit_snapshot_memory(&self, bytes_max: usize) {
         self.snapshots.pinned_bytes_max.store(bytes_max as u64, Ordering::Relaxed);
     }
 
     /// Returns one page of `query`, as `read_page` does, in the snapshot `id`.
-    async fn page_of_snapshot(
+    pub async fn page_of_snapshot(
         &self,
         id: Uuid,
         query: Query,

@@ -15,7 +15,6 @@ use super::remote::{CountedShard, ShardStatistics};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::shard::{Freshness, ReadHandle};
 use crate::types::ShardId;
 
@@ -120,13 +119,10 @@ impl Router {
         };
         Ok(CountedShard { statistics, is_exact: count.is_exact })
     }
-}
 
-#[easy_ext::ext(RouterStatisticsExt)]
-pub impl Router {
     /// Like [`Router::figures`], but counts the keys of idle shards. `peers_can_count` is false while
     /// the cluster version allows nodes that would reject the request.
-    async fn counts(&self, peers_can_count: bool) -> Result<ClusterCounts> {
+    pub async fn counts(&self, peers_can_count: bool) -> Result<ClusterCounts> {
         self.across_switches(|slices| self.counts_in(slices, peers_can_count)).await
     }
 }

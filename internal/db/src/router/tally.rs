@@ -13,7 +13,6 @@ use super::merge::ReadPage;
 use super::query::{PageLimits, Query};
 use super::{Freshness, Router, ScanReport};
 use crate::error::Result;
-use crate::prelude::*;
 
 impl Router {
     /// Reads a page of a count that allows tallies. The result is never overcounted.

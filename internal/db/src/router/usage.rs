@@ -26,13 +26,10 @@ impl Router {
         })
         .await
     }
-}
 
-#[easy_ext::ext(RouterUsageExt)]
-pub impl Router {
     /// Measures the keys with `prefix`, and lists the `limit` largest folders. Needs
     /// `Capability::Usage`.
-    fn folder_usage(
+    pub fn folder_usage(
         &self,
         prefix: String,
         delimiter: u8,

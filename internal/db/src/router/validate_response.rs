@@ -25,7 +25,6 @@ use super::ordered::SortKeys;
 use super::query::{PageLimits, Query};
 use super::remote::{ReadRequest, ReadResponse, ReadResult, Step};
 use super::shard_map::ShardMap;
-use crate::prelude::*;
 use crate::state_machine::Changes;
 use crate::types::{Key, ShardId};
 

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 
 use super::key_text;
-use crate::cluster::IndexPatternExt as _;
 use crate::command::Backfill;
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::{BACKFILL_BYTES_MAX, ShardIndex};

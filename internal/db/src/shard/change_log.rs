@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::{Shard, key_text};
 use crate::command::{Change, ChangeLogUpdate, Command, EntryRules};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::state_machine::ChangeLogBounds;

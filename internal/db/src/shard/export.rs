@@ -30,7 +30,6 @@ use crate::cluster::ChangePosition;
 use crate::command::fields::read_bool;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::state::views::View;
 use crate::state_machine::leases::rows::scan_leases;
 use crate::state_machine::locks::{ResolvedIntent, visit_locks};

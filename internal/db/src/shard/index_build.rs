@@ -11,7 +11,6 @@ use super::{ReadHandle, Shard};
 use crate::cluster::IndexCatalog;
 use crate::command::IndexCommand;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::state_machine::indexes::{ShardCatalog, ShardIndex};
@@ -24,10 +23,9 @@ pub struct BuildState {
     listed: Option<BackfillKeys>,
 }
 
-#[easy_ext::ext(ReadHandleIndexBuildExt)]
-pub impl ReadHandle {
+impl ReadHandle {
     /// Returns the replica's index catalog, or `None` if the shard never had an index.
-    fn indexes(&self) -> Option<Arc<ShardCatalog>> {
+    pub fn indexes(&self) -> Option<Arc<ShardCatalog>> {
         self.0.state().indexes()
     }
 }
@@ -66,17 +64,14 @@ impl Shard {
         }
         Ok(())
     }
-}
 
-#[easy_ext::ext(ShardIndexBuildExt)]
-pub impl Shard {
     /// Takes one step towards the cluster's `catalog` with all of its indexes built, if this node
     /// leads the shard. Returns false if there was nothing to do.
     ///
     /// # Errors
     ///
     /// Read and write errors, after which the step can be repeated.
-    async fn advance_indexes(
+    pub async fn advance_indexes(
         &self,
         catalog: &IndexCatalog,
         build: &mut BuildState,

@@ -2,7 +2,6 @@
 
 use super::ReadHandle;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::state_machine::indexes::ShardIndex;
 use crate::storage::KeyRange;
 

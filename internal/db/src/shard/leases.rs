@@ -141,17 +141,14 @@ impl ReadHandle {
         }
         Ok(report)
     }
-}
 
-#[easy_ext::ext(ReadHandleLeasesExt)]
-pub impl ReadHandle {
     /// Returns the number of leases whose home is this shard.
-    fn lease_count(&self) -> Result<u64> {
+    pub fn lease_count(&self) -> Result<u64> {
         lease_count(&*self.0.state().engine())
     }
 
     /// Scans all leases whose home is this shard, and counts them by owner.
-    fn lease_census(&self) -> Result<LeaseCensus> {
+    pub fn lease_census(&self) -> Result<LeaseCensus> {
         let mut census = LeaseCensus::default();
         scan_leases(&*self.0.state().engine(), LeaseId::MIN, |_, lease| {
             census.add(lease.owner);

@@ -136,13 +136,10 @@ impl Shard {
         let replica = self.route.local_replica().filter(|replica| replica.is_leader());
         replica.and_then(|replica| find(&replica)).unwrap_or_else(|| Ok(Vec::new()))
     }
-}
 
-#[easy_ext::ext(ShardLocksExt)]
-pub impl Shard {
     /// Returns true if the local replica has unresolved transactions and is not a quiesced
     /// follower.
-    fn has_unfinished(&self) -> bool {
+    pub fn has_unfinished(&self) -> bool {
         let unfinished = self
             .route
             .local_replica()

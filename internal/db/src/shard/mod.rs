@@ -49,7 +49,6 @@ use crate::command::{Change, Command};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::ShardRoute;
-use crate::prelude::*;
 use crate::raft::state::count::{DocumentCount, ScanPacer};
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
@@ -170,13 +169,10 @@ impl ReadHandle {
         let view = self.0.state().with_engine(StorageEngine::view)?;
         read_detached(&*view, revision, keys)
     }
-}
 
-#[easy_ext::ext(ReadHandleExt)]
-pub impl ReadHandle {
     /// Returns the replica's cached document count, or an estimate. The count is not exact during a
     /// split or restore, or while a transaction that may have committed holds locks.
-    fn document_count(&self) -> DocumentCount {
+    pub fn document_count(&self) -> DocumentCount {
         let state = self.0.state();
         let is_settled = !state.is_closed() && !state.has_locks();
         let count = state.document_count();
@@ -392,10 +388,7 @@ impl Shard {
             Error::new(Reason::NotServing, message)
         })
     }
-}
 
-#[easy_ext::ext(ShardProposalsExt)]
-pub impl Shard {
     /// Queues a command. The ticket resolves to its outcome. Commands apply in call order, except
     /// that small commands overtake the large ones that an overloaded shard holds back. A put or
     /// delete is never overtaken by a write of the same key.
@@ -403,7 +396,7 @@ pub impl Shard {
     /// # Errors
     ///
     /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
-    fn propose_command(&self, command: Command) -> Result<Ticket> {
+    pub fn propose_command(&self, command: Command) -> Result<Ticket> {
         self.route.propose_command(command)
     }
 
@@ -414,7 +407,7 @@ pub impl Shard {
     /// # Errors
     ///
     /// As [`Self::propose_command`].
-    fn propose_tick(&self) -> Result<Option<Ticket>> {
+    pub fn propose_tick(&self) -> Result<Option<Ticket>> {
         if self.route.local_replica().is_some_and(|replica| replica.clock_is_due()) {
             self.propose_command(Command::from(Change::Tick)).map(Some)
         } else {

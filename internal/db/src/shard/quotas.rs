@@ -3,7 +3,6 @@
 use super::Shard;
 use crate::command::QuotaCommand;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::state_machine::quotas::recount;
 use crate::test_mode::is_unit_test;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use super::{ReadDocument, ReadHandle, Shard, ShardReader, document, seconds_left};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::raft::state::views::View;
 use crate::state_machine::locks::{Lock, ResolvedIntent, lock_of, visit_locks};
 use crate::state_machine::record::{self, RowKey};

@@ -9,7 +9,6 @@ use uuid::Uuid;
 use super::{ReadDocument, ReadHandle, Shard, ShardReader, Source, seconds_left};
 use crate::command::{EntryRules, PrepareNumber, TxnId};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::state::views::{PinnedMemory, View};
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::locks::Verdict;
@@ -76,17 +75,14 @@ impl Shard {
             replica.state().views().end_oldest_epoch();
         }
     }
-}
 
-#[easy_ext::ext(ShardExt)]
-pub impl Shard {
     /// Returns the view of the snapshot `id`, if this node retains it.
-    fn view(&self, id: Uuid) -> Option<Arc<View>> {
+    pub fn view(&self, id: Uuid) -> Option<Arc<View>> {
         self.route.local_replica()?.state().views().get(id)
     }
 
     /// Returns a reader that scans `view`.
-    fn reader_of(&self, view: Arc<View>) -> ShardReader {
+    pub fn reader_of(&self, view: Arc<View>) -> ShardReader {
         self.count_read();
         ShardReader::of_view(view)
     }
@@ -153,17 +149,14 @@ impl ShardReader {
             Source::View(view) => view.resolved_intents(),
         }
     }
-}
 
-#[easy_ext::ext(ShardReaderExt)]
-pub impl ShardReader {
     /// Returns, in key order, the documents in `range` that exist in the view only as write intents
     /// of committed transactions.
     ///
     /// # Errors
     ///
     /// CORRUPTION if one of them has a malformed key.
-    fn written(
+    pub fn written(
         &self,
         range: KeyRange<'_>,
         direction: Direction,

@@ -203,15 +203,9 @@ impl ChangeLogBounds {
         }
         Ok(from)
     }
-}
 
-#[easy_ext::ext(ChangeLogBoundsExt)]
-pub impl ChangeLogBounds
-where
-    Self: Sized,
-{
     /// Reads the bounds from `engine`. Returns `None` if the shard has no change log.
-    fn read(engine: &dyn Reader) -> Result<Option<Self>> {
+    pub fn read(engine: &dyn Reader) -> Result<Option<Self>> {
         let Some(mut marks) = Self::read_stored(engine)? else { return Ok(None) };
 
         let mut expiries =
@@ -223,16 +217,16 @@ where
     }
 
     /// True if the shard is in etcd mode.
-    fn is_etcd(&self) -> bool {
+    pub fn is_etcd(&self) -> bool {
         self.is_etcd
     }
 
     /// Returns the oldest revision that clients may read in etcd mode, or `None` if all are readable.
-    fn compacted(&self) -> Option<Revision> {
+    pub fn compacted(&self) -> Option<Revision> {
         self.compacted
     }
 
-    fn decode(row: &[u8]) -> Option<Self> {
+    pub fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
         let next = cursor.u64()?;
         let first = cursor.u64()?;

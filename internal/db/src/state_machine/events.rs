@@ -69,7 +69,6 @@ pub enum EventKind {
     /// The key expired.
     Expired,
     /// A value was stored, and the key is attached to a lease.
-    #[doc(hidden)]
     PutLeased {
         /// The value.
         value: Value,

@@ -21,7 +21,6 @@ use super::record::{RowKey, SPLIT};
 use crate::cluster::HistoryCatalog;
 use crate::command::{Reshard, Split};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::storage::{Reader, WriteBatch};
 use crate::types::{SHARDS_MAX, Version};
 use crate::util::coding::Cursor;

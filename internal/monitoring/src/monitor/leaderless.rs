@@ -34,7 +34,7 @@ impl LeaderlessGroups {
 mod tests {
     use super::*;
     use crate::telemetry::Alarms;
-    use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _};
+    use crate::telemetry::alarms::AlarmSignals;
 
     /// Returns the second in which the alarm is first raised, given each second's leaderless groups.
     fn raised_at(leaderless: impl Fn(u64) -> [u64; 2]) -> Option<u64> {

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use crate::access::principal_name;
-use crate::prelude::*;
 use crate::router::{Freshness, LeaseLimit, Router};
 
 /// The interval between scans of a shard that has many leases.

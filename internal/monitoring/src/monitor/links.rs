@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 
 use crate::Components;
 use crate::cluster::NodeName;
-use crate::prelude::*;
 use crate::raft::health::{LinkHealth, LinkState};
 use crate::telemetry::Metrics;
 use crate::telemetry::registration::int_gauges;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use prometheus::{GaugeVec, Opts};
 
 use crate::Components;
-use crate::prelude::*;
 use crate::raft::health::Degradation;
 use crate::telemetry::Metrics;
 use crate::telemetry::registration::{int_gauge, int_gauges, register};

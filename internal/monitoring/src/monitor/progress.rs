@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::NodeName;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::Status;
 use crate::raft::types::GroupId;
 use crate::readiness::META;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use crate::Components;
-use crate::prelude::*;
 use crate::telemetry::Metrics;
 use crate::telemetry::registration::int_gauge;
 

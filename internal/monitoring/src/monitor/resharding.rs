@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use crate::Components;
-use crate::prelude::*;
 use crate::telemetry::Metrics;
 use crate::telemetry::registration::{int_gauge, register};
 

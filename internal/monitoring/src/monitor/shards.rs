@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use crate::cluster::{ClusterState, NodeName, Release};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::Status;
 use crate::raft::types::GroupId;
 use crate::readiness::{APPLY_LAG_MAX, META, lag};

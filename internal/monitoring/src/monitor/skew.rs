@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::prelude::*;
 use crate::router::{Freshness, Router};
 use crate::types::ShardId;
 

@@ -56,7 +56,6 @@ pub use self::issue::{Authority, IssuedCertificate, Subject};
 pub use self::node::{NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, is_of_node};
 pub use self::path::describe_certificate;
 pub use self::renewal::drain_lead;
-#[doc(hidden)]
 pub use self::revocable::{Certified, Revocable, TrustWatch};
 pub use self::secrets::{ClusterSecrets, SECRETS_MAX, read_password, weakness};
 pub use self::trust::{Rejection, Trust, VerifiedChain};
@@ -69,7 +68,6 @@ const REVOCATIONS: &str = "ca.crl";
 pub const ISSUER_KEYS: &str = "jwks.json";
 
 /// Name of the file with the CA certificates for the JWT issuer's JWKS URL.
-#[doc(hidden)]
 pub const ISSUER_CA: &str = "jwks-ca.crt";
 
 /// Name of the file with the bearer token for the JWT issuer's JWKS URL.
@@ -105,7 +103,6 @@ impl Files {
 
     /// True if `ca.crt`, `ca.crl` or `jwks.json` is now empty or missing, but had content when the directory
     /// was previously read (`before`).
-    #[doc(hidden)]
     pub fn has_emptied(&self, before: &Self) -> bool {
         let files = [
             (&self.common.ca, &before.common.ca),

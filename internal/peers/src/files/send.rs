@@ -20,7 +20,7 @@ use crate::cluster::NodeName;
 use crate::dial::{DialError, dial_for_data, with_dial_timeout};
 use crate::grpc::SentBytes;
 use crate::local::LocalPeer;
-use crate::progress::{Progress, TransferUrgency as _};
+use crate::progress::Progress;
 use crate::proto::raft::{
     Chunk, FileInfo, FileList, SendFilesRequest, SendFilesResponse, Wanted, send_files_request,
     send_files_response,

@@ -42,7 +42,6 @@ use crate::net::tls::NodeSecurity;
 use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, PeerHandlers, ShardRoute};
 use crate::peers::transport::Transport as _;
 use crate::peers::{LocalPeer, PeerService, PeerTransport};
-use crate::prelude::*;
 use crate::raft::log::LogStore;
 use crate::raft::types::GroupId;
 use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Settings};

@@ -30,8 +30,8 @@ use super::bootstrap::{self, about, form, seeds};
 use super::identity::{DataDirectory, Probation};
 use super::{recovered_settings, restore};
 use crate::cluster::{
-    ClusterIdentity, ClusterState, EtcdMembers as _, Incarnation, JoiningNode, MembershipState,
-    NodeName, Release, Settings, ShardGroups, Weight, Zone, automatic_factor, needs_renewal,
+    ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
+    Settings, ShardGroups, Weight, Zone, automatic_factor, needs_renewal,
 };
 use crate::config::{Config, Renew};
 use crate::error::Reason;
@@ -41,7 +41,6 @@ use crate::peers::{
     self, Addresses, AdmissionHandler, AdmissionResult, JoinInfo, LocalPeer, PeerRejection, join,
     leads_here,
 };
-use crate::prelude::*;
 use crate::tasks::{spawn, spawn_blocking};
 use crate::util::fs::FileSystem;
 

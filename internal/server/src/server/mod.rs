@@ -64,7 +64,6 @@ use crate::connections::traces::{self, Exporter};
 use crate::connections::workers::{Threads, Workers};
 use crate::monitoring::monitor::Monitor;
 use crate::monitoring::{actuator, metrics, resource_metrics};
-use crate::prelude::*;
 use crate::proto::admin::ConfigValue;
 use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::{Health, Metrics};

@@ -17,7 +17,6 @@ use super::{Error, recovered_settings};
 use crate::cluster::{ClusterState, MembershipState, NodeName};
 use crate::config::{Engine, NodeSettings};
 use crate::node::{self, Recovery};
-use crate::prelude::*;
 use crate::util::fs::FileSystem;
 
 /// A report of the data that can be recovered from a cluster's surviving data directories.

@@ -10,9 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 use crate::backup::SavedSettings;
-use crate::cluster::{
-    Capability, ClusterState, EtcdMembers as _, TransitionError, VersionGate as _,
-};
+use crate::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
 use crate::util::fs::{FileSystem, read_file, replace_file};
 
 /// The JSON file in the data directory.

@@ -12,7 +12,6 @@ use crate::backup::{self, Manifest, shard_directory};
 use crate::cluster::{Capability, ShardGroups};
 use crate::config::{Config, Engine, NodeSettings};
 use crate::node::{CLOCKS, Downtime, count_age_as_downtime};
-use crate::prelude::*;
 use crate::storage;
 use crate::types::GENERATION_STRIDE;
 use crate::util::fs::{FileSystem, read_file, replace_file};

@@ -24,7 +24,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use super::cluster::Cluster;
 use super::{Error, Server};
 use crate::config::Config;
-use crate::prelude::*;
 use crate::tasks::spawn_blocking;
 
 /// The minimum time limit of a shutdown, so that a timeout of zero still allows a flush.

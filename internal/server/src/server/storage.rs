@@ -16,7 +16,6 @@ use crate::backup::points::Archiver;
 use crate::backup::{Scheduler, remove_unfinished_copies};
 use crate::config::{Config, Engine, NodeSettings, SyncMode};
 use crate::error::Reason;
-use crate::prelude::*;
 use crate::router::Router;
 use crate::router::maintenance;
 use crate::shard::ChangeLogLimits;

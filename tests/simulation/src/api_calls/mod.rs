@@ -41,7 +41,6 @@ use crate::cluster::NodeName;
 use crate::db::node::testing::{Files, TestReplica};
 use crate::db::router::Router;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::admin::admin_service_client::AdminServiceClient;
 use crate::proto::admin::{
     self, AddNodeRequest, ClusterSettings, GetClusterSettingsRequest, ListNodesRequest,

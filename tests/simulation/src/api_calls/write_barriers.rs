@@ -9,11 +9,10 @@ use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::sim_nodes::{Nodes, run, split};
-use crate::cluster::{ClusterStateLeaderZonesExt as _, Zone};
+use crate::cluster::Zone;
 use crate::db::node::{Admission, PAUSE_MAX, ShardRoute, pause_writes};
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::{PATIENCE, Shape, Weather, wait};
 

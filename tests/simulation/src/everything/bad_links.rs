@@ -13,7 +13,6 @@ use super::liveness::{await_rerouting, leaders, on_shape, probe, put};
 use crate::cluster::NodeLifecycle;
 use crate::db::node::LogLimits;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::health::LinkState;
 use crate::raft::types::GroupId;
 use crate::sim::seeds::sized_test;

@@ -14,7 +14,6 @@ use crate::api::call::Call;
 use crate::db::node::check::Verdict;
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::proto::admin::ListNodesRequest;
 use crate::proto::admin::admin_service_server::AdminService as _;
 use crate::proto::v1::{

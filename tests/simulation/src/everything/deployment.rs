@@ -19,7 +19,6 @@ use crate::config::EtcdSettings;
 use crate::db::node::{Node, ShardRoute, SplitPolicy};
 use crate::db::router::maintenance;
 use crate::db::router::{RemoteReadServer, Router};
-use crate::prelude::*;
 use crate::raft::types::{GroupId, spawn};
 use crate::shard::{ChangeLogLimits, Shard};
 use crate::sim::{Cluster, NodeIndex, Shape};

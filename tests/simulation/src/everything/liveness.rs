@@ -16,7 +16,6 @@ use super::world::World;
 use crate::access::Caller;
 use crate::api::call::Call;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::proto::v1::{self, Consistency, put_request};
 use crate::raft::Leadership;
 use crate::raft::types::GroupId;

@@ -15,7 +15,6 @@ use super::liveness::{check_healthy, on_shape, probe};
 use super::run::eventually;
 use crate::api::ClusterAdmin as _;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::seeds::{run_all, selected};
 use crate::sim::{Cluster, NodeIndex, Shape, shape};

@@ -15,7 +15,6 @@ use crate::api::ClusterAdmin as _;
 use crate::backup::key_group_rule;
 use crate::cluster::{Capability, ClusterState, ShardGroups, ShardLayout};
 use crate::error::Reason;
-use crate::prelude::*;
 use crate::proto::admin::SplitClusterRequest;
 use crate::raft::Replica;
 use crate::raft::types::GroupId;

@@ -17,7 +17,6 @@ use crate::cluster::NodeName;
 use crate::db::node::check::{GroupReport, ReplicaStatus, Verdict};
 use crate::db::node::{Node, lost_meta};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::sim::access;
 use crate::sim::cluster::{Cluster, Shape};

@@ -16,7 +16,6 @@ use crate::command::{Change, Command, IndexCommand};
 use crate::db::node::{LogLimits, Node, SplitPolicy};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::cluster::{Cluster, Shape};
 use crate::sim::run::simulate;

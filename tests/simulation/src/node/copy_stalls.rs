@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 use super::scenarios::{PATIENCE, shape, wait};
 use crate::cluster::{ClusterState, ShardLayout};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::access;
 use crate::sim::cluster::{Cluster, Shape};

@@ -14,7 +14,6 @@ use super::scenarios::{PATIENCE, shape, wait};
 use crate::access::Role;
 use crate::db::node::{CLOCKS, Node, TABLE};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::cluster::{Cluster, Shape};
 use crate::sim::run::simulate;

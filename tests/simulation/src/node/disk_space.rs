@@ -11,7 +11,6 @@ use super::scenarios::{GROUP, PATIENCE, led_by_first, put, shape, wait};
 use crate::command::{Change, Outcome};
 use crate::db::node::LogLimits;
 use crate::error::Reason;
-use crate::prelude::*;
 use crate::sim::access;
 use crate::sim::cluster::{Cluster, Shape};
 use crate::sim::run::simulate;

@@ -12,7 +12,6 @@ use crate::cluster::{ClusterState, ShardLayout};
 use crate::db::node::check::Verdict;
 use crate::db::node::{Node, ReshardingPhase, ReshardingProgress};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::cluster::{Cluster, Shape};
 use crate::sim::run::simulate;

@@ -6,7 +6,6 @@ use tokio::time::sleep;
 
 use super::scenarios::{GROUP, shape, wait};
 use crate::command::EntryRules;
-use crate::prelude::*;
 use crate::sim::cluster::{Cluster, Shape};
 use crate::sim::run::simulate;
 

@@ -7,7 +7,6 @@ use tokio::time::sleep;
 use super::scenarios::{PATIENCE, led_by_first, shape, wait};
 use crate::db::node::Node;
 use crate::db::node::events::{Event, EventKind};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::cluster::{Cluster, Shape};
 use crate::sim::run::simulate;

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use super::scenarios::{GROUP, PATIENCE, put, shape, wait};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
-use crate::prelude::*;
 use crate::raft::health::LinkState;
 use crate::raft::types::GroupId;
 use crate::sim::cluster::{Cluster, Shape};

@@ -7,7 +7,6 @@ use tokio::time::sleep;
 use super::scenarios::{GROUP, PATIENCE, led_by_first, put, shape, wait};
 use crate::db::node::LogLimits;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::access;
 use crate::sim::cluster::{Cluster, Shape};

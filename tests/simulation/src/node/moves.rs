@@ -14,7 +14,6 @@ use super::scenarios::{GROUP, put, shape, wait};
 use crate::cluster::Settings;
 use crate::db::node::LogLimits;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::cluster::{Cluster, Shape};
 use crate::sim::newcomer;

@@ -8,7 +8,6 @@ use tokio::time::{Instant, advance, sleep, sleep_until};
 use super::scenarios::{PATIENCE, shape, wait};
 use crate::cluster::{KeyGroups, SplitRequest};
 use crate::db::node::{Countdown, Node, SplitPolicy};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::access;
 use crate::sim::cluster::{Cluster, Shape};

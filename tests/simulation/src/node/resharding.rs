@@ -10,7 +10,6 @@ use super::scenarios::{PATIENCE, shape, wait};
 use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
 use crate::command::{Change, Split};
 use crate::db::node::{Node, ReshardingPhase, ReshardingProgress};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::NodeIndex;
 use crate::sim::access;

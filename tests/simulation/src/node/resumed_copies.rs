@@ -19,7 +19,6 @@ use crate::command::{
 };
 use crate::db::node::{ReshardingPhase, ReshardingProgress};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::types::GroupId;
 use crate::sim::cluster::{Cluster, Shape};

@@ -14,7 +14,6 @@ use crate::cluster::{
 use crate::command::{Change, Outcome};
 use crate::db::node::Node;
 use crate::error::Reason;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::raft::write_order::WriteSequence;
 use crate::sim::{Cluster, PATIENCE, Shape, Weather, access, seeds, shape, simulate, wait};

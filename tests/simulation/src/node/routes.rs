@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
 use crate::command::{Command, Outcome, encode_proposal};
-use crate::prelude::*;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::GroupId;
 use crate::sim::access;

@@ -12,7 +12,6 @@ use crate::command::Outcome;
 use crate::db::node::LogLimits;
 use crate::error::Reason;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::Leadership;
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::GroupId;

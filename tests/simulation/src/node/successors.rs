@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep};
 use super::scenarios::{GROUP, led_by_first, put, shape, wait};
 use crate::db::node::testing::set_apply_paused;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::replica::{Replica, Step, TargetMembership};
 use crate::sim::cluster::Cluster;
 use crate::sim::run::simulate;

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 use super::scenarios::{SEEDS, led_by_first, shape, wait};
 use crate::access::{ChangeRecord, UserChange};
 use crate::db::node::meta::CHANGE_TIMEOUTS;
-use crate::prelude::*;
 use crate::sim::run::simulate;
 
 /// Time within which every node must reject a revoked user.

@@ -11,7 +11,6 @@ use crate::command::{
     Commit, CommitDecision, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::sim::seeds::sized_test;
 use crate::sim::{PATIENCE, Shape, simulate};
 use crate::storage::Direction;

@@ -3,7 +3,6 @@
 use super::nodes::{Nodes, wide, within};
 use super::split::{join_fourth, three_and_a_fourth};
 use super::*;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::{PATIENCE, Shape, Weather, simulate, wait};
 use crate::storage::Direction;

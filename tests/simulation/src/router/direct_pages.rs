@@ -6,7 +6,6 @@ use super::harness::always;
 use super::pages::Asked;
 use super::*;
 use crate::command::{LeaseRef, LeaseUser, Operation, Update};
-use crate::prelude::*;
 use crate::proto::v1::{self, RangeResponse};
 
 /// Stores documents that use every field of an item, with lengths around the varint boundaries.

@@ -9,7 +9,6 @@ use super::*;
 use crate::cluster::IndexDefinition;
 use crate::db::router::catalogs::maintain_catalogs;
 use crate::db::router::selection::Order;
-use crate::prelude::*;
 use crate::raft::types::{GroupId, spawn};
 use crate::sim::{NodeIndex, PATIENCE, Shape, shape, simulate, wait};
 use crate::state_machine::indexes::ShardIndex;

@@ -7,7 +7,6 @@ use crate::cluster::KeyGroups;
 use crate::command::{
     Commit, ParticipantResults, Prepare, PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
 };
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
 use crate::sim::{PATIENCE, Shape, simulate};

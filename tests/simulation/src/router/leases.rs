@@ -12,7 +12,6 @@ use crate::command::{
 };
 use crate::db::router::maintenance::maintain_leases;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::{self, GrayFault, PATIENCE, Shape, Weather, shape, simulate};
 use crate::state_machine::copied_leases;

@@ -85,7 +85,6 @@ use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::db::node::testing::{DEADLINE, Files, TestReplica};
 use crate::db::router::*;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::shard::Shard;
 use crate::storage;
 use crate::storage::KeyRange;

@@ -18,7 +18,6 @@ use crate::command::{
 };
 use crate::db::router::maintenance::{maintain_change_logs, maintain_leases};
 use crate::db::router::typed_read::Read;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
 use crate::sim::{PATIENCE, Shape, Weather, shape, simulate, wait};

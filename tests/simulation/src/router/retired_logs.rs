@@ -13,7 +13,6 @@ use crate::cluster::{ClusterState, ShardLayout};
 use crate::db::node::Node;
 use crate::db::router::maintenance::maintain_change_logs;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
 use crate::sim::{Cluster, NodeIndex, PATIENCE, Shape, renew, shape, simulate, wait};

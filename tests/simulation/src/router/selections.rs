@@ -15,7 +15,6 @@ use crate::db::router::merge::scan_order;
 use crate::db::router::remote::{ReadRequest, ReadResponse, ReadResult};
 use crate::db::router::shard_map::ShardMap;
 use crate::db::router::validate_response::validate_response;
-use crate::prelude::*;
 use crate::sim::seeds::sized_test;
 use crate::sim::{PATIENCE, simulate};
 use crate::storage::Direction;

@@ -9,7 +9,6 @@ use super::nodes::{router_of, within};
 use super::*;
 use crate::cluster::{ClusterState, KeyGroups, ShardLayout, SplitRequest};
 use crate::db::node::{AdaptivePolicy, Node, SplitPolicy};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::{Cluster, NodeIndex, PATIENCE, Shape, shape, simulate, wait};
 

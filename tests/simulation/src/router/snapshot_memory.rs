@@ -3,7 +3,6 @@
 use super::nodes::{Nodes, within};
 use super::pages::Asked;
 use super::*;
-use crate::prelude::*;
 use crate::sim::{PATIENCE, Shape, shape, simulate};
 
 const VALUE_BYTES: usize = 300 << 10;

@@ -10,7 +10,6 @@ use super::nodes::within;
 use super::split::{Play, join_fourth, three_and_a_fourth};
 use super::*;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::sim::{PATIENCE, Weather, simulate, wait};
 
 /// A cluster of three that splits its shard once a fourth node joins.

@@ -2,7 +2,6 @@
 
 use super::nodes::{Nodes, wide};
 use super::*;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::simulate;
 

@@ -5,7 +5,6 @@ use kvstore_json::{FieldTest, Pointer, Test};
 use super::index_builds::{start_build, store_ranked};
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::prelude::*;
 use crate::sim::{PATIENCE, simulate, wait};
 use crate::storage::Direction;
 

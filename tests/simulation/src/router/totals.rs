@@ -8,7 +8,6 @@ use super::nodes::{Nodes, wide, within};
 use super::resharding_races::Race;
 use super::tallies::is_indexed;
 use super::*;
-use crate::prelude::*;
 use crate::sim::{PATIENCE, simulate, wait};
 use crate::storage::Direction;
 

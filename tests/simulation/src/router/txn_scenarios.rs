@@ -18,7 +18,6 @@ use crate::command::{
     PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::shard::key_history::query::{
     VersionFilter, VersionQuery, VersionScope, VersionTask, VersionedKey,

@@ -10,7 +10,6 @@ use super::resharding_races::{Race, keys};
 use super::*;
 use crate::cluster::{KeyGroups, ShardLayout};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::sim::{PATIENCE, wait};
 
 /// What a watcher has received.

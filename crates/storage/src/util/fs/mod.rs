@@ -45,7 +45,6 @@ mod mirrored;
 #[cfg(test)]
 pub(crate) mod mount;
 mod operation;
-#[doc(hidden)]
 pub mod private;
 mod real;
 mod sealed;
@@ -149,7 +148,6 @@ pub trait File: fmt::Debug + Send + Sync {
     /// Tries to fill `buffer` from the operating system's page cache, without waiting for the disk.
     /// If this returns false, the buffer's content is unspecified, and [`Self::read_at`] must be
     /// used instead.
-    #[doc(hidden)]
     fn try_read_cached(&self, _buffer: &mut [u8], _offset: u64) -> bool {
         false
     }

@@ -3,10 +3,7 @@
 use prost::Message as _;
 
 use crate::admin::preconditions::revision_of;
-use crate::cluster::{
-    ClusterState, ClusterStateLeaderZonesExt as _, EtcdMembers as _, RetentionPolicy,
-    TransitionError, Zone,
-};
+use crate::cluster::{ClusterState, RetentionPolicy, TransitionError, Zone};
 use crate::proto::admin::{
     BackupSchedule, ClusterSettings, ContinuousBackup, GetClusterSettingsResponse, LeaderZones,
     UpdateClusterSettingsRequest,

@@ -6,7 +6,6 @@ use super::{ClusterAdmin as _, Member, SPLITTING};
 use crate::cluster::{
     ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard, check_zone_diversity,
 };
-use crate::prelude::*;
 use crate::proto::admin::{self, ListNodesResponse, ShardChange};
 use crate::proto::v1::{GetRingResponse, KeyGroups, RingNode, RingShard};
 use crate::raft::Status;

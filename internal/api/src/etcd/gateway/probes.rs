@@ -11,7 +11,6 @@ use super::responses::{json_response, text_response};
 use crate::etcd::EtcdService;
 use crate::etcd::errors::to_status;
 use crate::etcd::maintenance::VERSION;
-use crate::prelude::*;
 use crate::rest::fields::parameters;
 use crate::router::Freshness;
 

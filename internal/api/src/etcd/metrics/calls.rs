@@ -20,7 +20,7 @@ use tower::Service;
 
 use super::page::{Definition, Page};
 use crate::etcd::paths;
-use crate::telemetry::{Timings, TimingsExt as _};
+use crate::telemetry::Timings;
 
 const STARTED: Definition = ("grpc_server_started_total", "Calls that have started");
 const HANDLED: Definition = ("grpc_server_handled_total", "Calls that have ended, by status");

@@ -19,10 +19,8 @@ use self::page::{Definition, Page};
 use super::maintenance::VERSION;
 use super::{EtcdService, member_id};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::StatusResponse;
 use crate::tasks::spawn_blocking;
-use crate::telemetry::TimingsExt as _;
 
 const ID: Definition = ("etcd_server_id", "The id of this member; always 1");
 const API_VERSION: Definition = ("etcd_server_version", "The version of the etcd API; always 1");

@@ -12,10 +12,7 @@ use prost::Message as _;
 
 use super::revocations::Revocations;
 use super::roles::{self, RENAMED_ROOT};
-use crate::access::{
-    ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, Document, DocumentPasswordsExt as _, OBSERVER, Password,
-    User,
-};
+use crate::access::{ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, Document, OBSERVER, Password, User};
 use crate::util::time::Timestamp;
 
 /// Bounds the accounts and their warnings, because each common name repeats its user's roles.

@@ -3,9 +3,7 @@
 //! A revocation stores a hash, so only its comment, which defaults to the certificate's names,
 //! reveals the common name. Without that, the certificate may have any name.
 
-use crate::access::{
-    COMMENT_BYTES_MAX, COMMON_NAME_PREFIX, CertificateId, Document, DocumentCertificatesExt as _,
-};
+use crate::access::{COMMENT_BYTES_MAX, COMMON_NAME_PREFIX, CertificateId, Document};
 use crate::util::time::Timestamp;
 
 /// The revoked certificates that have not expired.

@@ -11,7 +11,6 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::{WatchSetUpdate, WatchStream};
-use crate::prelude::*;
 
 /// How long the end of the stream may be delayed.
 const HANDOVER_MAX: Duration = Duration::from_secs(1);

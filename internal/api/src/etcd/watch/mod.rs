@@ -35,7 +35,6 @@ use crate::grpc::buffers::{ResponseStream, streaming};
 use crate::kv::watch::{PERMISSION_RECHECK_INTERVAL, WatchPermit};
 use crate::memory::CallMemory;
 use crate::middleware::audit::AuditedCall;
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcd::etcdserverpb::watch_server::Watch;

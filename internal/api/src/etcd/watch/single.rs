@@ -18,7 +18,6 @@ use crate::etcd::errors::to_status;
 use crate::etcd::txn_memory::result_bytes;
 use crate::kv::watch::{PERMISSION_RECHECK_INTERVAL, WatchPermit};
 use crate::memory::CallMemory;
-use crate::prelude::*;
 use crate::router::{
     EtcdFailure, EventBatch, Freshness, RevisionBounds, Router, WatchOptions, WatchSet,
     WatchSetUpdate, is_transient,

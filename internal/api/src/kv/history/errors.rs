@@ -1,7 +1,7 @@
 //! The errors of history reads and rollbacks.
 
 use crate::backup::points::format_time;
-use crate::error::{Error, ErrorExt as _, Reason};
+use crate::error::{Error, Reason};
 use crate::types::{Key, Version};
 
 /// The number of versions that an error lists.

@@ -15,9 +15,8 @@ use tokio::time::Instant;
 
 use crate::Api;
 use crate::admin::member::Member;
-use crate::cluster::{Capability, ClusterStateHistoryExt as _, HistoryCatalog};
+use crate::cluster::{Capability, HistoryCatalog};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 
 impl Api {
     /// Returns the local member, if its cluster can have history policies.

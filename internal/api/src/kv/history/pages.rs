@@ -7,11 +7,10 @@ use tokio::time::{Instant, sleep};
 use super::errors::no_policy;
 use crate::Api;
 use crate::access::{Caller, Permission, allow};
+use crate::cluster::HistoryCatalog;
 use crate::cluster::history_time::wall_of;
-use crate::cluster::{ClusterStateHistoryExt as _, HistoryCatalog};
 use crate::error::{Error, Reason, Result};
 use crate::kv::validate;
-use crate::prelude::*;
 use crate::router::{AHEAD_MAX_MS, PageTokens, Router};
 use crate::shard::key_history::query::{
     VersionPage, VersionPosition, VersionQuery, VersionScope, VersionTask, VersionedKey,

@@ -10,7 +10,6 @@ use crate::cluster::history_time::epoch_of;
 use crate::cluster::{Capability, HistoryCatalog, HistoryPolicy};
 use crate::error::{Error, Reason, Result};
 use crate::kv::validate;
-use crate::prelude::*;
 use crate::proto::v1::{
     PlanRollbackRequest, PlanRollbackResponse, ReadAtRequest, ReadAtResponse, RollbackStep,
 };

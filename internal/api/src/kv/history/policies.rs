@@ -9,8 +9,7 @@ use crate::admin::preconditions::revision_of;
 use crate::backup::points::format_time;
 use crate::call::Call;
 use crate::cluster::{
-    ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits, HistoryPolicy,
-    KeyScope, TransitionError,
+    ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope, TransitionError,
 };
 use crate::error::Result;
 use crate::kv::catalogs::CatalogEntry;
@@ -19,7 +18,6 @@ use crate::kv::scopes::{
     concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
 };
 use crate::node::Node;
-use crate::prelude::*;
 use crate::proto::v1::{
     self, DisableHistoryRequest, DisableHistoryResponse, EnableHistoryRequest,
     EnableHistoryResponse, ListHistoryPoliciesRequest, ListHistoryPoliciesResponse,

@@ -5,10 +5,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::Api;
 use crate::call::Call;
-use crate::cluster::{
-    ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, HistoryCatalog, HistoryPolicy,
-    KeyScope, QuotaCatalog,
-};
+use crate::cluster::{HistoryCatalog, HistoryPolicy, KeyScope, QuotaCatalog};
 use crate::error::Result;
 use crate::kv::scopes::parse_scope;
 use crate::proto::admin::{BlockedTenant, PredictHistoryRequest, PredictHistoryResponse};

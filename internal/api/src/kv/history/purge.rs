@@ -9,8 +9,7 @@ use super::pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, decode_token, next_token, sco
 use super::policies::check_limits;
 use crate::cluster::history_time::PurgeRecord;
 use crate::cluster::{
-    Capability, ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits,
-    HistoryPolicy, KeyScope,
+    Capability, ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope,
 };
 use crate::error::{Error, Kind, Reason, Result};
 use crate::kv::scopes::stored_scope;
@@ -18,7 +17,6 @@ use crate::kv::validate;
 use crate::middleware::admin_call::describe_change;
 use crate::node::Node;
 use crate::node::events::{Event, EventKind};
-use crate::prelude::*;
 use crate::proto::v1::{
     CountVersionsRequest, CountVersionsResponse, PurgeHistoryRequest, PurgeHistoryResponse,
 };

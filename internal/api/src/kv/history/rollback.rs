@@ -15,7 +15,6 @@ use crate::error::{Error, Kind, Reason, Result};
 use crate::kv::attribution::attribution_fields;
 use crate::kv::txn::within;
 use crate::kv::validate;
-use crate::prelude::*;
 use crate::proto::v1::{self, RollbackRequest, RollbackResponse};
 use crate::router::{
     Freshness, Restoration, RollbackOutcome, RollbackStep, Router, rejection_error,

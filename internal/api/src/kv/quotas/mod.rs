@@ -8,15 +8,12 @@ use crate::Api;
 use crate::access::{Permission, allow};
 use crate::admin::preconditions::revision_of;
 use crate::call::Call;
-use crate::cluster::{
-    ClusterState, ClusterStateQuotasExt as _, KeyScope, Quota, QuotaCatalog, TransitionError,
-};
+use crate::cluster::{ClusterState, KeyScope, Quota, QuotaCatalog, TransitionError};
 use crate::error::Result;
 use crate::kv::catalogs::CatalogEntry;
 use crate::kv::scopes::{
     concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
 };
-use crate::prelude::*;
 use crate::proto::v1::{
     self, DeleteQuotaRequest, DeleteQuotaResponse, ListQuotasRequest, ListQuotasResponse,
     SetQuotaRequest, SetQuotaResponse,

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 
 use super::events::{EventFormat, responses};
 use crate::grpc::encoded::append_message;
-use crate::prelude::*;
 use crate::router::{BatchKey, ChangeBatch, Filter};
 
 /// The filters and encoded responses that this node's watchers currently use.

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use crate::access::Document;
 use crate::backup::points::{LatestUsers, latest_users};
-use crate::backup::{BackupManifest, BackupManifestExt as _, BackupTarget, SavedSettings};
+use crate::backup::{BackupManifest, BackupTarget, SavedSettings};
 use crate::cli::access::warn_pending_nodes;
 use crate::cli::confirmation::ConfirmationArgs;
 use crate::cli::error::{Error, Result};

@@ -94,15 +94,14 @@ fn unknown_user(name: &str) -> TransitionError {
 }
 
 /// The certificate rules of an access document.
-#[easy_ext::ext(DocumentCertificatesExt)]
-pub impl Document {
+impl Document {
     /// Returns the rules for single certificates.
-    fn certificate_rules(&self) -> &CertificateRules {
+    pub fn certificate_rules(&self) -> &CertificateRules {
         &self.certificate_rules
     }
 
     /// Revokes a certificate. Revoking it again can only replace the comment.
-    fn revoke_certificate(&mut self, id: CertificateId, revocation: Revocation) -> Result<()> {
+    pub fn revoke_certificate(&mut self, id: CertificateId, revocation: Revocation) -> Result<()> {
         let revoked = &mut self.certificate_rules.revoked;
         if !make_room(revoked, id, Timestamp::from_millis(revocation.changed.at)) {
             return refuse(format!(
@@ -118,12 +117,17 @@ pub impl Document {
     }
 
     /// Undoes a revocation. Returns false if there was none.
-    fn reinstate_certificate(&mut self, id: CertificateId) -> bool {
+    pub fn reinstate_certificate(&mut self, id: CertificateId) -> bool {
         self.certificate_rules.revoked.remove(&id).is_some()
     }
 
     /// Exempts a certificate from the current cutoff of `user`.
-    fn allow_certificate(&mut self, user: &str, id: CertificateId, now: Timestamp) -> Result<()> {
+    pub fn allow_certificate(
+        &mut self,
+        user: &str,
+        id: CertificateId,
+        now: Timestamp,
+    ) -> Result<()> {
         let cutoff =
             self.users.get(user).ok_or_else(|| unknown_user(user))?.certificates_made_after;
         if cutoff == 0 {
@@ -149,7 +153,7 @@ pub impl Document {
     }
 
     /// Removes the cutoff of the user `name`, if there is one.
-    fn remove_cutoff(&mut self, name: &str, changed: ChangeRecord) -> Result<()> {
+    pub fn remove_cutoff(&mut self, name: &str, changed: ChangeRecord) -> Result<()> {
         let user = self.users.get_mut(name).ok_or_else(|| unknown_user(name))?;
         if std::mem::take(&mut user.certificates_made_after) > 0 {
             // The time is also the entry's revision, which every change must increase.

@@ -50,21 +50,18 @@ impl Incarnations {
 
 impl Document {
     /// True if no user has this name, but a deleted user may have had it.
-    #[doc(hidden)]
     pub fn was_deleted(&self, name: &str) -> bool {
         !self.users.contains_key(name) && self.deleted.covers(name)
     }
 
     /// Sets the incarnation of a user that was just created. Needs `Capability::LeaseShares`,
     /// because all nodes must derive the same principal.
-    #[doc(hidden)]
     pub fn set_incarnation(&mut self, name: &str, incarnation: u64) {
         assert!(self.users.contains_key(name), "only a user has an incarnation");
         self.incarnations.0.insert(name.to_owned(), incarnation);
     }
 
     /// True if any user has an incarnation.
-    #[doc(hidden)]
     pub fn has_incarnations(&self) -> bool {
         !self.incarnations.0.is_empty()
     }

@@ -82,15 +82,14 @@ impl Document {
 }
 
 /// The passwords of an access document.
-#[easy_ext::ext(DocumentPasswordsExt)]
-pub impl Document {
+impl Document {
     /// Returns the password of the user `name`, if that user has one.
-    fn password(&self, name: &str) -> Option<&Password> {
+    pub fn password(&self, name: &str) -> Option<&Password> {
         self.passwords.get(name)
     }
 
     /// Sets the password of an existing user. Setting the same hash again changes nothing.
-    fn set_password(&mut self, name: &str, hash: &str, changed: ChangeRecord) -> Result<()> {
+    pub fn set_password(&mut self, name: &str, hash: &str, changed: ChangeRecord) -> Result<()> {
         self.check_password(name, hash)?;
         if self.password(name).is_none_or(|password| password.bcrypt != hash) {
             self.passwords.insert(name.to_owned(), Password { bcrypt: hash.to_owned(), changed });
@@ -99,12 +98,12 @@ pub impl Document {
     }
 
     /// Removes a user's password. Returns false if there was none.
-    fn delete_password(&mut self, name: &str) -> bool {
+    pub fn delete_password(&mut self, name: &str) -> bool {
         self.passwords.remove(name).is_some()
     }
 
     /// True if any user has a password, or is bound to a common name.
-    fn has_etcd_credentials(&self) -> bool {
+    pub fn has_etcd_credentials(&self) -> bool {
         let mut names = self.users.values().flat_map(|user| &user.certificates);
         !self.passwords.is_empty() || names.any(|name| name.starts_with(COMMON_NAME_PREFIX))
     }

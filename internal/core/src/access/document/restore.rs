@@ -7,7 +7,6 @@ use crate::util::time::Timestamp;
 
 impl Document {
     /// Like [`Self::from_json`], but also validates the entries, because a client supplies them.
-    #[doc(hidden)]
     pub fn from_backup(text: &[u8]) -> Result<Self, String> {
         let document = Self::from_json(text)?;
         let message = |TransitionError(message)| message;
@@ -34,7 +33,6 @@ impl Document {
 
     /// Replaces all users, roles and tokens with `saved`. A certificate that either document has
     /// revoked stays revoked, and users that `saved` lacks are deleted at the time `now`.
-    #[doc(hidden)]
     pub fn restore(&mut self, saved: Self, now: Timestamp) {
         let mut previous = std::mem::replace(self, saved);
         for (name, user) in &mut self.users {

@@ -70,15 +70,14 @@ pub(super) fn users_not_loaded() -> Error {
 }
 
 /// Explains the rejections that happen outside [`Access::identify`].
-#[easy_ext::ext(AccessRejectionsExt)]
-pub impl Access {
+impl Access {
     /// Returns the error for a login of `user`, who has no usable password.
-    fn reject_passwordless(&self, user: &str) -> Error {
+    pub fn reject_passwordless(&self, user: &str) -> Error {
         self.table.load().reject_passwordless(user)
     }
 
     /// Explains why a client with `certificate` is anonymous.
-    fn anonymity_cause(&self, certificate: &Certificate) -> &'static str {
+    pub fn anonymity_cause(&self, certificate: &Certificate) -> &'static str {
         let table = self.table.load();
         if certificate.names.iter().any(|name| table.is_of_disabled_user(name)) {
             causes::USER_DISABLED

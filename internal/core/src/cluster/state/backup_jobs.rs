@@ -83,7 +83,6 @@ impl BackupJob {
     }
 }
 
-#[doc(hidden)]
 impl ClusterState {
     /// Returns the status of the backups that the nodes run.
     pub const fn backup_jobs(&self) -> &BackupJobs {
@@ -139,15 +138,14 @@ impl ClusterState {
 }
 
 /// Distinguishes this cluster's backups from those of a copy of the cluster.
-#[easy_ext::ext(BaseRecords)]
-pub impl ClusterState {
+impl ClusterState {
     /// Returns the only backup that new restore points may adopt, if one is recorded.
-    fn last_base(&self) -> Option<&str> {
+    pub fn last_base(&self) -> Option<&str> {
         self.backup_jobs.last_base.as_deref()
     }
 
     /// Records the backup `name`, unless a node might run later jobs without recording them.
-    fn record_base(&mut self, name: &str) {
+    pub fn record_base(&mut self, name: &str) {
         if self.has_capability(Capability::BaseRecords) {
             self.backup_jobs.last_base = Some(name.to_owned());
         }

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, ClusterStateReshardingExt as _, NodeName, UnknownFields};
+use super::{ClusterState, NodeName, UnknownFields};
 use crate::types::ShardId;
 
 /// The key of the meta group's check record. A shard's record uses the shard id as its key.
@@ -16,7 +16,6 @@ const RETRY_DIVISOR: u64 = 8;
 
 /// The summary of a consistency check's outcome that is stored in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum CheckOutcome {
     /// All replicas were equal and intact at this log index.
     Passed { index: u64 },
@@ -62,7 +61,6 @@ impl CheckRecord {
 impl ClusterState {
     /// Returns the shard number that clients see, or `None` if the shard is not serving. The
     /// unsplit shard is number 0.
-    #[doc(hidden)]
     pub fn client_number(&self, id: ShardId) -> Option<ShardId> {
         self.current_groups().position(id).map(ShardId)
     }
@@ -85,7 +83,6 @@ impl ClusterState {
 
     /// Among the Raft groups that are due for a check, returns the group whose last check is the
     /// oldest. No group is due during a resharding, because the sources are about to be replaced.
-    #[doc(hidden)]
     pub fn due_check(&self, now_ms: u64, interval_ms: u64) -> Option<u32> {
         if self.is_splitting() {
             return None;
@@ -99,7 +96,6 @@ impl ClusterState {
 
     /// Picks the next [due](Self::due_check) group, records that its check starts at `now_ms`, and
     /// returns the group.
-    #[doc(hidden)]
     pub fn claim_check(&mut self, now_ms: u64, interval_ms: u64) -> Option<u32> {
         let group = self.due_check(now_ms, interval_ms)?;
         self.checks.entry(group).or_default().started_ms = now_ms;
@@ -107,7 +103,6 @@ impl ClusterState {
     }
 
     /// Records the outcome of a check. A result for an older log index never overrides a newer one.
-    #[doc(hidden)]
     pub fn finish_check(&mut self, group: u32, started_ms: u64, outcome: &CheckOutcome) {
         let Some(record) = self.check_record(group) else { return };
         match outcome {
@@ -130,7 +125,6 @@ impl ClusterState {
 
     /// Records that the secondary indexes `names` did not match the documents at `log_index`, unless
     /// the group has a newer result.
-    #[doc(hidden)]
     pub fn record_faulty_indexes(&mut self, group: u32, log_index: u64, names: &[String]) {
         let Some(record) = self.check_record(group) else { return };
         if log_index >= record.index && !names.is_empty() {
@@ -140,7 +134,6 @@ impl ClusterState {
     }
 
     /// Returns each faulty secondary index, with the shard number that clients see.
-    #[doc(hidden)]
     pub fn faulty_indexes(&self) -> impl Iterator<Item = (ShardId, &str)> {
         (0..).zip(self.serving()).flat_map(|(number, (id, _))| {
             let names = self.checks.get(&id.0).into_iter().flat_map(|it| &it.faulty_indexes);
@@ -151,7 +144,6 @@ impl ClusterState {
     /// Returns the groups with an unresolved mismatch. Each item has the shard number that clients
     /// see (`None` for the meta group), and the nodes that differed from the majority. The node
     /// list is empty if no majority agreed on one state.
-    #[doc(hidden)]
     pub fn mismatches(&self) -> impl Iterator<Item = (Option<ShardId>, &[NodeName])> {
         self.checked_groups().filter_map(|group| {
             let diverged = self.checks.get(&group)?.diverged.as_deref()?;
@@ -161,7 +153,6 @@ impl ClusterState {
 
     /// Takes the start time of each Raft group's last successful consistency check, and returns the
     /// earliest of those times. Returns 0 if some group has never passed a check.
-    #[doc(hidden)]
     pub fn all_checked_since_ms(&self) -> u64 {
         let passed = |group| self.checks.get(&group).map_or(0, |record| record.passed_ms);
         self.checked_groups().map(passed).min().unwrap_or(0)

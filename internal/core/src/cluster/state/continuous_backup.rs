@@ -75,7 +75,6 @@ impl ContinuousBackup {
     }
 }
 
-#[doc(hidden)]
 impl ClusterState {
     /// Returns the settings of continuous backup, if it is enabled.
     pub const fn continuous_backup(&self) -> Option<&ContinuousBackup> {

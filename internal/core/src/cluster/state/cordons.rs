@@ -6,7 +6,6 @@
 use super::{ClusterState, NodeLifecycle, NodeName, ReplicaNumber, Shard, TransitionError, refuse};
 use crate::cluster::{Capability, VersionGate as _};
 
-#[doc(hidden)]
 impl ClusterState {
     /// True if an operator has cordoned the node.
     pub fn is_cordoned(&self, name: &NodeName) -> bool {

@@ -11,16 +11,15 @@ use super::{ClusterState, META_VOTERS_MAX, NodeName, TransitionError, refuse, vo
 const VOTERS_MAX: usize = 9;
 
 /// The methods of [`ClusterState`] for the members of a cluster in etcd mode.
-#[easy_ext::ext(EtcdMembers)]
-pub impl ClusterState {
+impl ClusterState {
     /// True if the replication factor follows the number of members.
-    fn has_automatic_factor(&self) -> bool {
+    pub fn has_automatic_factor(&self) -> bool {
         self.etcd.as_ref().is_some_and(|etcd| etcd.automatic_factor)
     }
 
     /// Makes the replication factor follow the number of members, or keeps its current value. Has no
     /// effect outside etcd mode.
-    fn set_automatic_factor(&mut self, is_automatic: bool) {
+    pub fn set_automatic_factor(&mut self, is_automatic: bool) {
         if let Some(etcd) = &mut self.etcd {
             etcd.automatic_factor = is_automatic;
             self.update_placement();
@@ -28,13 +27,13 @@ pub impl ClusterState {
     }
 
     /// True if `name` votes in the shard that holds the keys.
-    fn is_etcd_voter(&self, name: &NodeName) -> bool {
+    pub fn is_etcd_voter(&self, name: &NodeName) -> bool {
         self.serving().any(|(_, shard)| shard.votes_on(name))
     }
 
     /// Makes `name` the preferred leader of the unsplit shard, so that leader balancing does not undo
     /// a transfer to that node. Fails if the node is cordoned, or will not keep a replica.
-    fn prefer_leader(&mut self, name: &NodeName) -> Result<(), TransitionError> {
+    pub fn prefer_leader(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         if self.is_cordoned(name) {
             return refuse(format!("node {name} is cordoned; run: kvstore node uncordon {name}"));
         }

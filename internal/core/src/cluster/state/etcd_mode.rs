@@ -20,7 +20,6 @@ pub(super) struct EtcdMode {
     pub(super) automatic_factor: bool,
 }
 
-#[doc(hidden)]
 impl ClusterState {
     /// Returns the state of a new cluster in etcd mode. `shards` is the configured shard count,
     /// which is the id of the only shard.

@@ -3,11 +3,8 @@
 use std::sync::Arc;
 
 use super::{ClusterState, TransitionError, refuse};
-use crate::cluster::{
-    Capability, IndexCatalog, IndexDefinition, IndexLimit, IndexPatternExt as _, VersionGate as _,
-};
+use crate::cluster::{Capability, IndexCatalog, IndexDefinition, IndexLimit, VersionGate as _};
 
-#[doc(hidden)]
 impl ClusterState {
     /// Returns the catalog of secondary indexes.
     pub const fn indexes(&self) -> &IndexCatalog {

@@ -1,6 +1,6 @@
 //! Changes to the catalog of history policies. The leader of each shard follows this catalog.
 
-use super::{ClusterState, ClusterStateReshardingExt as _, TransitionError, refuse};
+use super::{ClusterState, TransitionError, refuse};
 use crate::cluster::history_time::TimeRecords;
 use crate::cluster::key_history::PATTERNS_MAX;
 use crate::cluster::{
@@ -22,63 +22,18 @@ pub struct HistoryLimits {
 }
 
 /// The history policies of a [`ClusterState`].
-pub trait ClusterStateHistoryExt {
+impl ClusterState {
     /// Returns the catalog of history policies.
-    fn key_history(&self) -> &HistoryCatalog;
+    pub fn key_history(&self) -> &HistoryCatalog {
+        &self.key_history
+    }
 
     /// Checks that the cluster can have history policies.
     ///
     /// # Errors
     ///
     /// Fails in etcd mode, and if the cluster version is too old.
-    fn check_key_history(&self) -> Result<(), TransitionError>;
-
-    /// Creates the policy of `scope`, or changes its limits. Returns true if the policy is new.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Self::check_key_history`], if another policy overlaps, or at a limit.
-    fn enable_history(
-        &mut self,
-        scope: &KeyScope,
-        limits: HistoryLimits,
-        now_ms: u64,
-    ) -> Result<bool, TransitionError>;
-
-    /// Removes the policy of `scope`. Returns false if there is none.
-    fn disable_history(&mut self, scope: &KeyScope) -> bool;
-
-    /// Changes the clock epochs or the purges. Has no effect below cluster version 7.
-    fn change_history_times(&mut self, change: &dyn Fn(&mut TimeRecords));
-
-    /// True if [`Self::update_history`] would change the catalog.
-    fn is_history_update_due(&self, now_ms: u64) -> bool;
-
-    /// Ends the grace periods and forgets the purges that have expired. After an upgrade to cluster
-    /// version 7, also begins the first clock epoch.
-    fn update_history(&mut self, now_ms: u64);
-
-    /// True if the policy `id` is waiting for the backfill of `shard`.
-    fn awaits_backfill(&self, id: u64, shard: ShardId) -> bool;
-
-    /// Records that `shard` has finished the backfill of a policy, which is ready after the last
-    /// shard. Has no effect during a resharding, because the targets may not have the policy yet.
-    fn record_backfill(&mut self, id: u64, shard: ShardId, time: u64);
-
-    /// Marks a policy as ready from the history time `time`, when all shards had finished its backfill.
-    fn complete_history(&mut self, id: u64, time: u64);
-
-    /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
-    /// comes from another cluster, as after a recovery.
-    fn adopt_history(&mut self, catalog: &HistoryCatalog);
-}
-
-impl ClusterStateHistoryExt for ClusterState {
-    fn key_history(&self) -> &HistoryCatalog {
-        &self.key_history
-    }
-
-    fn check_key_history(&self) -> Result<(), TransitionError> {
+    pub fn check_key_history(&self) -> Result<(), TransitionError> {
         if self.is_etcd_mode() {
             return refuse(
                 "a cluster in etcd mode has no history policies, because it keeps the revisions of all keys until they are compacted; read one with `etcdctl get KEY --rev REVISION`, or open the key's history in the console",
@@ -93,7 +48,12 @@ impl ClusterStateHistoryExt for ClusterState {
         Ok(())
     }
 
-    fn enable_history(
+    /// Creates the policy of `scope`, or changes its limits. Returns true if the policy is new.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::check_key_history`], if another policy overlaps, or at a limit.
+    pub fn enable_history(
         &mut self,
         scope: &KeyScope,
         limits: HistoryLimits,
@@ -137,7 +97,8 @@ impl ClusterStateHistoryExt for ClusterState {
         Ok(position.is_err())
     }
 
-    fn disable_history(&mut self, scope: &KeyScope) -> bool {
+    /// Removes the policy of `scope`. Returns false if there is none.
+    pub fn disable_history(&mut self, scope: &KeyScope) -> bool {
         let catalog = &mut self.key_history;
         let Some(policy) = catalog.find(scope) else { return false };
 
@@ -147,7 +108,8 @@ impl ClusterStateHistoryExt for ClusterState {
         true
     }
 
-    fn change_history_times(&mut self, change: &dyn Fn(&mut TimeRecords)) {
+    /// Changes the clock epochs or the purges. Has no effect below cluster version 7.
+    pub fn change_history_times(&mut self, change: &dyn Fn(&mut TimeRecords)) {
         let mut times = self.key_history.times.clone();
         change(&mut times);
 
@@ -161,7 +123,8 @@ impl ClusterStateHistoryExt for ClusterState {
         catalog.generation += 1;
     }
 
-    fn is_history_update_due(&self, now_ms: u64) -> bool {
+    /// True if [`Self::update_history`] would change the catalog.
+    pub fn is_history_update_due(&self, now_ms: u64) -> bool {
         let HistoryCatalog { policies, times, .. } = &self.key_history;
         let lacks_epoch = !policies.is_empty() && times.current_epoch().is_none();
         let ends_grace = policies.iter().filter_map(|it| it.pending).any(|it| it.from_ms <= now_ms);
@@ -170,7 +133,9 @@ impl ClusterStateHistoryExt for ClusterState {
             && (lacks_epoch || ends_grace || times.has_expired_purges(now_ms))
     }
 
-    fn update_history(&mut self, now_ms: u64) {
+    /// Ends the grace periods and forgets the purges that have expired. After an upgrade to cluster
+    /// version 7, also begins the first clock epoch.
+    pub fn update_history(&mut self, now_ms: u64) {
         if !self.is_history_update_due(now_ms) {
             return;
         }
@@ -190,13 +155,16 @@ impl ClusterStateHistoryExt for ClusterState {
         catalog.generation += 1;
     }
 
-    fn awaits_backfill(&self, id: u64, shard: ShardId) -> bool {
+    /// True if the policy `id` is waiting for the backfill of `shard`.
+    pub fn awaits_backfill(&self, id: u64, shard: ShardId) -> bool {
         self.key_history.get(id).is_some_and(|policy| !policy.is_ready())
             && self.current_groups().contains(shard)
             && self.history_backfills.get(&id).is_none_or(|done| !done.contains(&shard.0))
     }
 
-    fn record_backfill(&mut self, id: u64, shard: ShardId, time: u64) {
+    /// Records that `shard` has finished the backfill of a policy, which is ready after the last
+    /// shard. Has no effect during a resharding, because the targets may not have the policy yet.
+    pub fn record_backfill(&mut self, id: u64, shard: ShardId, time: u64) {
         if self.is_splitting() || !self.awaits_backfill(id, shard) {
             return;
         }
@@ -210,7 +178,8 @@ impl ClusterStateHistoryExt for ClusterState {
         }
     }
 
-    fn complete_history(&mut self, id: u64, time: u64) {
+    /// Marks a policy as ready from the history time `time`, when all shards had finished its backfill.
+    pub fn complete_history(&mut self, id: u64, time: u64) {
         self.history_backfills.remove(&id);
 
         let catalog = &mut self.key_history;
@@ -220,7 +189,9 @@ impl ClusterStateHistoryExt for ClusterState {
         }
     }
 
-    fn adopt_history(&mut self, catalog: &HistoryCatalog) {
+    /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
+    /// comes from another cluster, as after a recovery.
+    pub fn adopt_history(&mut self, catalog: &HistoryCatalog) {
         if catalog.generation > self.key_history.generation
             && catalog.is_valid()
             && self.check_key_history().is_ok()

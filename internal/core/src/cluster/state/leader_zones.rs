@@ -9,15 +9,14 @@ use super::{ClusterState, NodeName, Placement, Topology, TransitionError, Zone, 
 use crate::cluster::{Capability, VersionGate as _};
 
 /// The leader zones of a [`ClusterState`].
-#[easy_ext::ext(ClusterStateLeaderZonesExt)]
-pub impl ClusterState {
+impl ClusterState {
     /// Returns the zones for leaders, best first. Empty if leaders are spread over all zones.
-    fn leader_zones(&self) -> &[Zone] {
+    pub fn leader_zones(&self) -> &[Zone] {
         &self.leader_zones
     }
 
     /// Returns the position of the node's zone in the leader zones, or `u32::MAX` if it is unlisted.
-    fn zone_rank(&self, node: &NodeName) -> u32 {
+    pub fn zone_rank(&self, node: &NodeName) -> u32 {
         rank(&self.leader_zones, self.members.get(node).and_then(|node| node.zone.as_ref()))
     }
 
@@ -26,7 +25,7 @@ pub impl ClusterState {
     /// # Errors
     ///
     /// Fails below cluster version 7, or if a zone is repeated or has no member.
-    fn set_leader_zones(&mut self, zones: Vec<Zone>) -> Result<(), TransitionError> {
+    pub fn set_leader_zones(&mut self, zones: Vec<Zone>) -> Result<(), TransitionError> {
         if zones == self.leader_zones {
             return Ok(());
         }
@@ -46,9 +45,7 @@ pub impl ClusterState {
         }
         Ok(())
     }
-}
 
-impl ClusterState {
     fn check_leader_zones(&self, zones: &[Zone]) -> Result<(), TransitionError> {
         let known: BTreeSet<_> =
             self.members.values().filter_map(|node| Some(node.zone.as_ref()?.0.as_str())).collect();

@@ -18,7 +18,6 @@ impl ClusterState {
     }
 
     /// Like [`Self::meta_voters`], given that only the nodes in `reached` are reachable.
-    #[doc(hidden)]
     pub fn meta_voters_given(
         &self,
         now: &BTreeSet<ReplicaNumber>,

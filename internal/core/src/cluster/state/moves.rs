@@ -24,7 +24,6 @@ impl ClusterState {
     /// limits on concurrent moves, and cancels obsolete changes. The set `reached` lists the
     /// reachable nodes. The set `gone` lists the nodes that have been unreachable for so long that
     /// moves to them are cancelled. Returns true if the state changed.
-    #[doc(hidden)]
     pub fn plan_moves(&mut self, reached: &BTreeSet<NodeName>, gone: &BTreeSet<NodeName>) -> bool {
         let mut changed = false;
         let mut arriving: BTreeMap<NodeName, usize> = BTreeMap::new();

@@ -4,36 +4,18 @@ use super::{ClusterState, TransitionError, refuse};
 use crate::cluster::{Capability, KeyScope, Quota, QuotaCatalog, VersionGate as _};
 
 /// The quotas of a [`ClusterState`].
-pub trait ClusterStateQuotasExt {
+impl ClusterState {
     /// Returns the catalog of quotas.
-    fn quotas(&self) -> &QuotaCatalog;
+    pub fn quotas(&self) -> &QuotaCatalog {
+        &self.quotas
+    }
 
     /// Creates the quota of `scope`, or replaces its limits. Returns true if it was created.
     ///
     /// # Errors
     ///
     /// Fails if the cluster version is too old, if two patterns share a tenant, or at a limit.
-    fn set_quota(
-        &mut self,
-        scope: &KeyScope,
-        max_bytes: Option<u64>,
-        max_keys: Option<u64>,
-    ) -> Result<bool, TransitionError>;
-
-    /// Removes the quota of `scope`. Returns false if there is none.
-    fn delete_quota(&mut self, scope: &KeyScope) -> bool;
-
-    /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
-    /// comes from another cluster, as after a recovery.
-    fn adopt_quotas(&mut self, catalog: &QuotaCatalog);
-}
-
-impl ClusterStateQuotasExt for ClusterState {
-    fn quotas(&self) -> &QuotaCatalog {
-        &self.quotas
-    }
-
-    fn set_quota(
+    pub fn set_quota(
         &mut self,
         scope: &KeyScope,
         max_bytes: Option<u64>,
@@ -68,7 +50,8 @@ impl ClusterStateQuotasExt for ClusterState {
         Ok(position.is_err())
     }
 
-    fn delete_quota(&mut self, scope: &KeyScope) -> bool {
+    /// Removes the quota of `scope`. Returns false if there is none.
+    pub fn delete_quota(&mut self, scope: &KeyScope) -> bool {
         if self.quotas.find(scope).is_none() {
             return false;
         }
@@ -78,7 +61,9 @@ impl ClusterStateQuotasExt for ClusterState {
         true
     }
 
-    fn adopt_quotas(&mut self, catalog: &QuotaCatalog) {
+    /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
+    /// comes from another cluster, as after a recovery.
+    pub fn adopt_quotas(&mut self, catalog: &QuotaCatalog) {
         if catalog.generation > self.quotas.generation
             && catalog.is_valid()
             && self.has_capability(Capability::Quotas)

@@ -110,12 +110,10 @@ fn groups_of(generation: u32, shards: &[Shard], key_groups: Option<KeyGroups>) -
     ShardGroups::of_generation(generation, ShardLayout { shards, key_groups })
 }
 
-/// The resharding methods of `ClusterState` that are not released API.
-#[easy_ext::ext(ClusterStateReshardingExt)]
-pub impl ClusterState {
+impl ClusterState {
     /// Returns the state of a new cluster whose data is already divided into `groups`, for example
     /// by a recovery. `groups` is not the initial shard.
-    fn found_with_groups(
+    pub fn found_with_groups(
         founders: Vec<JoiningNode>,
         configured_shards: u32,
         groups: ShardGroups,
@@ -133,7 +131,7 @@ pub impl ClusterState {
     }
 
     /// Returns the groups that serve clients.
-    fn current_groups(&self) -> ShardGroups {
+    pub fn current_groups(&self) -> ShardGroups {
         match self.whole {
             Some(_) => ShardGroups::initial(self.unsplit_id().0),
             None => self.listed_groups(),
@@ -141,7 +139,7 @@ pub impl ClusterState {
     }
 
     /// Returns the targets of the running resharding.
-    fn next_groups(&self) -> Option<ShardGroups> {
+    pub fn next_groups(&self) -> Option<ShardGroups> {
         match &self.whole {
             Some(whole) if whole.is_splitting => Some(self.listed_groups()),
             _ => self.resharding.next.as_ref().map(NextLayout::groups),
@@ -150,13 +148,13 @@ pub impl ClusterState {
 
     /// Returns the sources of the last switch. If the state has no record of a switch, returns the
     /// initial shard, which may never have existed.
-    fn previous_groups(&self) -> Option<ShardGroups> {
+    pub fn previous_groups(&self) -> Option<ShardGroups> {
         let initial = ShardGroups::initial(self.unsplit_id().0);
         self.whole.is_none().then(|| self.resharding.previous.unwrap_or(initial))
     }
 
     /// Returns the current groups, unless the configured shard count implies them.
-    fn custom_groups(&self) -> Option<ShardGroups> {
+    pub fn custom_groups(&self) -> Option<ShardGroups> {
         self.custom_layout().map(|_| self.current_groups())
     }
 
@@ -165,7 +163,7 @@ pub impl ClusterState {
     /// # Errors
     ///
     /// Fails if the cluster cannot change to that layout. Always fails in etcd mode.
-    fn requested_layout(
+    pub fn requested_layout(
         &self,
         request: SplitRequest,
         own: SplitPreference,
@@ -181,7 +179,7 @@ pub impl ClusterState {
     ///
     /// Fails if another resharding runs, the cluster cannot change to `layout`, or a node that may
     /// hold shards is not in `reached`.
-    fn begin_resharding(
+    pub fn begin_resharding(
         &mut self,
         layout: ShardLayout,
         reached: &BTreeSet<NodeName>,
@@ -215,7 +213,7 @@ pub impl ClusterState {
     /// # Errors
     ///
     /// Fails if no resharding runs.
-    fn claim_attempt(
+    pub fn claim_attempt(
         &mut self,
         coordinator: &NodeName,
         newest: u64,
@@ -236,7 +234,7 @@ pub impl ClusterState {
 
     /// Returns the number and the coordinator of the running resharding's latest attempt. `None`
     /// below cluster version 5.
-    fn copy_attempt(&self) -> Option<(u64, &NodeName)> {
+    pub fn copy_attempt(&self) -> Option<(u64, &NodeName)> {
         self.resharding.attempt.as_ref().map(|attempt| (attempt.number, &attempt.coordinator))
     }
 
@@ -246,7 +244,7 @@ pub impl ClusterState {
     /// # Errors
     ///
     /// Fails if no resharding runs.
-    fn fence_switch(&mut self, number: u64) -> Result<u64, TransitionError> {
+    pub fn fence_switch(&mut self, number: u64) -> Result<u64, TransitionError> {
         self.check_resharding_runs()?;
         self.raise_counter(number + 1);
         Ok(self.switch_number())
@@ -254,24 +252,22 @@ pub impl ClusterState {
 
     /// Returns the fencing counter. It never decreases, except that a cluster below version 5 drops
     /// it together with the initial shard.
-    fn switch_number(&self) -> u64 {
+    pub fn switch_number(&self) -> u64 {
         let stored = self.whole.as_ref().map_or(self.resharding.counter, |whole| whole.attempt);
         stored.max(self.split_fence())
     }
 
     /// Returns the number of usable nodes when the current layout was chosen. `None` if the cluster
     /// was created with this layout, or was split below cluster version 5.
-    fn nodes_at_resharding(&self) -> Option<u32> {
+    pub fn nodes_at_resharding(&self) -> Option<u32> {
         self.resharding.nodes
     }
 
     /// Returns the number of nodes that may hold shards.
-    fn usable_nodes(&self) -> u32 {
+    pub fn usable_nodes(&self) -> u32 {
         u32::try_from(self.usable().count()).expect("the node count fits in a u32")
     }
-}
 
-impl ClusterState {
     /// True if a resharding runs.
     pub fn is_splitting(&self) -> bool {
         self.next_groups().is_some()

@@ -6,9 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, ClusterStateReshardingExt as _, ReplicaNumber, TransitionError, refuse};
+use super::{ClusterState, ReplicaNumber, TransitionError, refuse};
 use crate::cluster::{Capability, VersionGate as _};
-use crate::types::{ShardId, ShardIdExt as _};
+use crate::types::ShardId;
 
 /// The record of a cancelled split.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +21,6 @@ pub(super) struct SplitCancellation {
     reason: String,
 }
 
-#[doc(hidden)]
 impl ClusterState {
     /// Cancels the split, and stops automatic splits. Returns false if no split is in progress.
     ///

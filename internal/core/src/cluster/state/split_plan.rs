@@ -8,10 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ClusterState, ClusterStateReshardingExt as _, JoiningNode, NodeName, Settings, TransitionError,
-    refuse,
-};
+use super::{ClusterState, JoiningNode, NodeName, Settings, TransitionError, refuse};
 use crate::cluster::{Capability, KeyGroups, ShardLayout, VersionGate as _, describe_key_groups};
 use crate::types::{SHARDS_MAX, ShardId};
 
@@ -33,7 +30,6 @@ pub struct SplitRequest {
     pub key_groups: Option<KeyGroups>,
 }
 
-#[doc(hidden)]
 impl ClusterState {
     /// Returns the state of a new cluster that is split into `layout` from the start. A custom
     /// layout fixes the cluster version, so that an initial member with an older release is

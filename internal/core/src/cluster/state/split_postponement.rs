@@ -19,7 +19,6 @@ pub struct SplitPostponement {
     pub seconds: u32,
 }
 
-#[doc(hidden)]
 impl ClusterState {
     /// Returns the latest postponement of the automatic split.
     pub fn split_postponement(&self) -> SplitPostponement {

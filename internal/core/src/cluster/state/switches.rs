@@ -8,10 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ClusterState, ClusterStateReshardingExt as _, NodeLifecycle, NodeName, TransitionError,
-    UnknownFields, refuse,
-};
+use super::{ClusterState, NodeLifecycle, NodeName, TransitionError, UnknownFields, refuse};
 use crate::cluster::ShardGroups;
 use crate::types::{SHARDS_MAX, ShardId};
 
@@ -135,14 +132,13 @@ impl SwitchHistory {
 }
 
 /// The methods of `ClusterState` for switch records and retired logs.
-#[easy_ext::ext(ClusterStateSwitchesExt)]
-pub impl ClusterState {
+impl ClusterState {
     /// As [`ClusterState::end_split`], but appends `record` instead of discarding all records.
     ///
     /// # Errors
     ///
     /// Also fails if `record` describes other layouts.
-    fn switch_with_record(
+    pub fn switch_with_record(
         &mut self,
         number: u64,
         record: SwitchRecord,
@@ -162,13 +158,13 @@ pub impl ClusterState {
     }
 
     /// Returns the latest switches, oldest first. Each starts from the targets of the previous one.
-    fn switches(&self) -> &[SwitchRecord] {
+    pub fn switches(&self) -> &[SwitchRecord] {
         &self.resharding.switches.records
     }
 
     /// Returns the switches from the layout whose first group id is `first` to the current layout,
     /// or `None` if one of them has no record.
-    fn switches_since(&self, first: u32) -> Option<&[SwitchRecord]> {
+    pub fn switches_since(&self, first: u32) -> Option<&[SwitchRecord]> {
         if first == self.current_groups().first {
             return Some(&[]);
         }
@@ -177,18 +173,18 @@ pub impl ClusterState {
     }
 
     /// Returns the shard and the final position of each unexpired retired log, oldest first.
-    fn retired_logs(&self) -> Vec<(ShardId, ChangePosition)> {
+    pub fn retired_logs(&self) -> Vec<(ShardId, ChangePosition)> {
         let records = self.resharding.switches.retained();
         records.flat_map(|record| record.sources.ids().zip(record.ends.iter().copied())).collect()
     }
 
     /// Returns the final position of `shard`, if it has an unexpired retired log.
-    fn retired_log(&self, shard: ShardId) -> Option<ChangePosition> {
+    pub fn retired_log(&self, shard: ShardId) -> Option<ChangePosition> {
         self.resharding.switches.retained().find_map(|record| record.end_of(shard))
     }
 
     /// Advances the age of the retired logs of `sources`. `None` expires them permanently.
-    fn age_retired_logs(&mut self, sources: ShardGroups, age_seconds: Option<u64>) {
+    pub fn age_retired_logs(&mut self, sources: ShardGroups, age_seconds: Option<u64>) {
         let history = &mut self.resharding.switches;
         if let Some(record) = history.records.iter_mut().find(|record| record.sources == sources) {
             record.age_seconds = record.age_seconds.zip(age_seconds).map(|(old, new)| old.max(new));
@@ -199,7 +195,7 @@ pub impl ClusterState {
     }
 
     /// True if `node` may store retired logs. Such a node does not finish leaving the cluster.
-    fn is_log_holder(&self, node: &NodeName) -> bool {
+    pub fn is_log_holder(&self, node: &NodeName) -> bool {
         self.resharding.switches.holders.contains(node)
             && self.members.get(node).is_some_and(|member| member.life != NodeLifecycle::Lost)
     }
@@ -209,7 +205,7 @@ pub impl ClusterState {
     /// # Errors
     ///
     /// Fails if the node is being drained or removed, or if all retired logs have expired.
-    fn add_log_holder(&mut self, node: &NodeName) -> Result<(), TransitionError> {
+    pub fn add_log_holder(&mut self, node: &NodeName) -> Result<(), TransitionError> {
         let stays = self.members.get(node).is_some_and(|it| it.life == NodeLifecycle::Member);
         if !stays || self.resharding.switches.retained().next().is_none() {
             return refuse(format!("node {node} no longer needs any retired change log"));
@@ -219,7 +215,7 @@ pub impl ClusterState {
     }
 
     /// Records that the cluster no longer needs the retired logs on `node`.
-    fn release_log_holder(&mut self, node: &NodeName) {
+    pub fn release_log_holder(&mut self, node: &NodeName) {
         self.resharding.switches.holders.remove(node);
     }
 }

@@ -1,8 +1,8 @@
 //! State transitions that nodes and operators request: membership changes and settings.
 
 use super::{
-    ClusterState, ClusterStateSwitchesExt as _, EtcdMembers as _, JoiningNode, NODES_MAX,
-    NodeLifecycle, NodeName, NodeRecord, Settings, TransitionError, refuse,
+    ClusterState, JoiningNode, NODES_MAX, NodeLifecycle, NodeName, NodeRecord, Settings,
+    TransitionError, refuse,
 };
 use crate::cluster::list;
 

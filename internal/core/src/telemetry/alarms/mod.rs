@@ -1,7 +1,7 @@
 //! Built-in alarms, which report problems of a node or its cluster together with a remedy.
 //!
 //! [`table`] defines the alarms. Every few seconds the server collects [`AlarmSignals`] and passes
-//! them to [`AlarmsExt::update`]. Raised alarms appear in the log, `kvstore status`, the health
+//! them to [`Alarms::update`]. Raised alarms appear in the log, `kvstore status`, the health
 //! endpoint, `kvstore_alarms` and `AdminService.Observe`.
 //!
 //! To avoid flapping, an alarm is raised only after its condition has held for some time, and
@@ -16,7 +16,6 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
 pub use self::table::{AlarmDefinition, DEFINITIONS};
 pub use self::table::{AlarmSignals, ScheduledBackups};
 pub use self::trend::Trend;
@@ -89,14 +88,10 @@ impl Alarms {
     pub fn names() -> impl Iterator<Item = (&'static str, Severity)> {
         DEFINITIONS.iter().map(|row| (row.name, row.severity))
     }
-}
 
-/// The unreleased methods of [`Alarms`].
-#[easy_ext::ext(AlarmsExt)]
-pub impl Alarms {
     /// Evaluates all alarms against `inputs`, and logs those that are raised or cleared. Returns
     /// the active alarms, with the most urgent first.
-    fn update(&mut self, inputs: &AlarmSignals, now: Instant) -> Vec<Alarm> {
+    pub fn update(&mut self, inputs: &AlarmSignals, now: Instant) -> Vec<Alarm> {
         for (row, alarm) in DEFINITIONS.iter().zip(&mut self.0) {
             alarm.look(row, inputs, now);
         }

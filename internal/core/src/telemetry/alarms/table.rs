@@ -135,7 +135,6 @@ pub struct ScheduledBackups {
 }
 
 /// The definition of an alarm.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct AlarmDefinition {
     pub name: &'static str,
@@ -152,7 +151,6 @@ pub struct AlarmDefinition {
 }
 
 /// All alarms. Append new ones, because [`TABLE`](super::TABLE) copies the first rows.
-#[doc(hidden)]
 pub const DEFINITIONS: &[AlarmDefinition] = &[
     AlarmDefinition {
         name: "no_leader",

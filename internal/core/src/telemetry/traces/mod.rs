@@ -85,7 +85,6 @@ impl Tracer {
     }
 
     /// Like [`Self::new`], but ignores the client's sampling decision unless `is_parent_based`.
-    #[doc(hidden)]
     pub fn with_sampler(
         part: u64,
         is_parent_based: bool,

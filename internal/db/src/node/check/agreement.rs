@@ -7,7 +7,6 @@ use tokio::time::{Instant, sleep};
 use super::{GroupReport, ReplicaReport, Verdict};
 use crate::cluster::NodeName;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::types::ShardId;
 

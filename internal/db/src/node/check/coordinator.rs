@@ -12,7 +12,6 @@ use crate::cluster::{Capability, CheckOutcome, ClusterState, VersionGate as _};
 use crate::command::{Change, Command};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::proto::raft::check_request::Action;
 use crate::proto::raft::check_response::Outcome;
 use crate::proto::raft::{CheckRequest, CheckResult};
@@ -287,13 +286,10 @@ impl Node {
             logging::warn!(group = %report.group, %error, "cannot save the consistency check result");
         }
     }
-}
 
-#[easy_ext::ext(NodeCheckCoordinatorExt)]
-pub impl Node {
     /// Checks one group, records the outcome, and starts the replacement of faulty replicas. Any
     /// failure makes the report inconclusive.
-    async fn check_group(&self, group: GroupId) -> GroupReport {
+    pub async fn check_group(&self, group: GroupId) -> GroupReport {
         let started_ms = self.settings.clock.now().as_millis();
         let shard = self.meta.state().and_then(|state| state.client_number(ShardId(group.0)));
         let position = ShardId(ShardId(group.0).public_number());

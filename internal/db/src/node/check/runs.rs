@@ -16,7 +16,6 @@ use super::{GroupReport, Verdict, new_id};
 use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::proto::admin::GetCheckResponse;
 use crate::proto::raft::CheckRequest;
 use crate::proto::raft::check_request::Action;
@@ -102,10 +101,7 @@ impl Node {
             done: run.is_done && rest.len() <= PAGE_GROUPS_MAX,
         })
     }
-}
 
-#[easy_ext::ext(NodeCheckRunsExt)]
-pub impl Node {
     /// Checks the meta group and every shard, and returns a report for each. Simulations can call
     /// this function, because it uses neither real time nor threads.
     ///
@@ -114,7 +110,7 @@ pub impl Node {
     /// NOT_SERVING if this node has no cluster state yet; FAILED_PRECONDITION below cluster
     /// version 3.
     #[cfg(any(test, feature = "simulation"))]
-    async fn check_consistency(&self) -> Result<Vec<GroupReport>> {
+    pub async fn check_consistency(&self) -> Result<Vec<GroupReport>> {
         let mut reports = Vec::new();
         self.check_groups(self.groups_to_check(None)?, |report| reports.push(report)).await;
         Ok(reports)
@@ -127,7 +123,7 @@ pub impl Node {
     ///
     /// FAILED_PRECONDITION for an unknown shard, below cluster version 3, or while a different
     /// check is running on this node. NOT_SERVING if this node has no cluster state yet.
-    fn start_check(self: &Arc<Self>, shard: Option<ShardId>) -> Result<u64> {
+    pub fn start_check(self: &Arc<Self>, shard: Option<ShardId>) -> Result<u64> {
         let groups = self.groups_to_check(shard)?;
         let mut runs = self.checks.runs.lock();
         if let Some(running) = runs.back().filter(|run| !run.is_done) {
@@ -161,7 +157,7 @@ pub impl Node {
     /// # Errors
     ///
     /// FAILED_PRECONDITION if there is no such run. NOT_SERVING if its node does not respond.
-    async fn check_report(
+    pub async fn check_report(
         &self,
         coordinator: &NodeName,
         id: u64,
@@ -188,7 +184,7 @@ pub impl Node {
 
     /// Checks each group once per `interval` while this node leads the meta group, starting after
     /// `start_delay`. Runs until it is cancelled.
-    async fn check_on_schedule(&self, interval: Duration, start_delay: Duration) {
+    pub async fn check_on_schedule(&self, interval: Duration, start_delay: Duration) {
         let interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);
         sleep(start_delay).await;
 

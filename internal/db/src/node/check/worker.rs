@@ -298,12 +298,9 @@ impl Node {
             "the consistency check's coordinator stopped polling for the result".to_owned(),
         ))
     }
-}
 
-#[easy_ext::ext(NodeCheckWorkerExt)]
-pub impl Node {
     /// Limits the bytes per second that this node reads for all checks together.
-    fn set_check_rate(&self, bytes_per_second: u64) {
+    pub fn set_check_rate(&self, bytes_per_second: u64) {
         self.checks.worker.rate.store(bytes_per_second.max(1), Ordering::Relaxed);
     }
 }

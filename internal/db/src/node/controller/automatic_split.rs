@@ -18,7 +18,6 @@ use super::shard_count::{SplitCause, SplitProposal, WorkloadMonitor};
 use super::split_countdown::Countdown;
 use crate::cluster::{ClusterState, Epoch, NodeName, SplitPreference, list};
 use crate::node::Node;
-use crate::prelude::*;
 
 const SPACE_LOG_INTERVAL: Duration = Duration::from_mins(10);
 

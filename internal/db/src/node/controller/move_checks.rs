@@ -17,7 +17,6 @@ use crate::cluster::{
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::node::check::agreement::until_agreement;
-use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::raft::types::{GroupId, ReplicaId, spawn};
 

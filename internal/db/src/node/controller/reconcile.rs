@@ -13,7 +13,6 @@ use super::split_policy::SplitAnnouncer;
 use crate::cluster::{ClusterState, NodeLifecycle, NodeName, check_zone_diversity};
 use crate::error::Result;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::health::LinkFault;
 use crate::raft::replica::{Replica, TargetMembership};
 

@@ -11,7 +11,6 @@ use super::move_checks::{Clearance, MoveChecks};
 use crate::cluster::{ClusterState, ReplicaChange, Replicas, Shard};
 use crate::error::Result;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::replica::{Replica, Step, TargetMembership};
 use crate::raft::types::{ReplicaId, StoredMembership};
 use crate::types::ShardId;

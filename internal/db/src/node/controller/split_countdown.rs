@@ -13,7 +13,6 @@ use crate::cluster::{Capability, ClusterState, ShardLayout, SplitPostponement, V
 use crate::error::Result;
 use crate::node::Node;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 
 const RPC: PeerRpc<(), Option<Countdown>> =
@@ -152,12 +151,9 @@ impl Node {
             ))
         })
     }
-}
 
-#[easy_ext::ext(NodeSplitCountdownExt)]
-pub impl Node {
     /// Returns the automatic split that the cluster is heading for, if there is one.
-    async fn pending_split(&self) -> Option<PendingSplit> {
+    pub async fn pending_split(&self) -> Option<PendingSplit> {
         let state = self.meta.state()?;
         let proposal = self.split_proposal(&state)?;
 

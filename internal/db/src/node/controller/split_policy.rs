@@ -7,7 +7,6 @@ use crate::cluster::{
     Capability, ClusterState, SplitPreference, VersionGate as _, describe_key_groups,
 };
 use crate::node::Node;
-use crate::prelude::*;
 
 /// A node's settings for automatic splits. The default splits once, into the configured count, as
 /// soon as the cluster has more nodes than replicas.

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::blocking::blocking;
 use crate::raft::types::GroupId;

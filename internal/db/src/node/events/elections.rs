@@ -7,7 +7,6 @@ use tokio::time::sleep;
 
 use super::{Event, EventKind};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 
 impl Node {

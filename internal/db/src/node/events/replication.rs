@@ -11,7 +11,6 @@ use crate::cluster::{Capability, VersionGate as _};
 use crate::command::{Command, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::DiskPressure;
 use crate::raft::blocking::offload;
 
@@ -101,12 +100,9 @@ impl Node {
         let read = move || replica.state().with_engine(|engine| PageRing::read(engine, kind));
         offload(read).await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
     }
-}
 
-#[easy_ext::ext(NodeEventsExt)]
-pub impl Node {
     /// Tries to write the range deletes, restores and purges of the last requests before a shutdown.
-    async fn flush_events(&self) {
+    pub async fn flush_events(&self) {
         let flush = async {
             for kind in [EventKind::RangeDelete, EventKind::Restore, EventKind::History] {
                 while self.may_write_events()
@@ -125,7 +121,7 @@ pub impl Node {
     /// # Errors
     ///
     /// NOT_SERVING if this node has no replica of the meta group; engine errors.
-    async fn list_events(&self, kinds: &[EventKind]) -> Result<EventList> {
+    pub async fn list_events(&self, kinds: &[EventKind]) -> Result<EventList> {
         // Read the queue first, so that an event that is replicated meanwhile is not missed.
         let mut events: Vec<_> =
             kinds.iter().flat_map(|kind| self.events().queued(*kind)).collect();

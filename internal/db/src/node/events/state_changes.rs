@@ -7,11 +7,9 @@ use jiff::SignedDuration;
 
 use super::{Event, EventKind};
 use crate::cluster::{
-    ClusterState, ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, HistoryCatalog,
-    HistoryPolicy, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyPattern, NodeLifecycle,
-    NodeName, Quota, QuotaCatalog,
+    ClusterState, HistoryCatalog, HistoryPolicy, IndexCatalog, IndexDefinition, KeyPattern,
+    NodeLifecycle, NodeName, Quota, QuotaCatalog,
 };
-use crate::prelude::*;
 
 /// Returns the events that turn `before` into `after`.
 pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterState) -> Vec<Event> {

@@ -35,7 +35,6 @@ use super::Node;
 use super::leader_placement::{Fitness, placement_position};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::types::NodeName;
 

@@ -158,34 +158,31 @@ impl Node {
         peers.remove(self.name());
         peers
     }
-}
 
-#[easy_ext::ext(NodeHealthExt)]
-pub impl Node {
     /// Returns the latest health report of a member, which may be this node. There is none for a
     /// node that is down or standalone, or below cluster version 4.
-    fn health_of(&self, node: &NodeName) -> Option<NodeHealth> {
+    pub fn health_of(&self, node: &NodeName) -> Option<NodeHealth> {
         if node == self.name() { self.health.own() } else { self.health.peer(node) }
     }
 
     /// Returns why this node is degraded, if it is. Costs one atomic load on a healthy node.
-    fn degradation(&self) -> Option<Degradation> {
+    pub fn degradation(&self) -> Option<Degradation> {
         self.health.degradation()
     }
 
     /// Returns why this node turns its clients away, if it does.
-    fn withdrawal(&self) -> Option<Degradation> {
+    pub fn withdrawal(&self) -> Option<Degradation> {
         self.degradation().filter(|_| self.health.own().is_some_and(|own| own.is_withdrawn))
     }
 
     /// Returns this node's view of its link to each other member. Empty below cluster version 4, and
     /// links are only up or down below version 5.
-    fn links(&self) -> BTreeMap<NodeName, LinkHealth> {
+    pub fn links(&self) -> BTreeMap<NodeName, LinkHealth> {
         self.links.lock().links()
     }
 
     /// Returns the outcomes of this node's health requests to `peer`, if it monitors that node.
-    fn probe_counts(&self, peer: &NodeName) -> Option<Arc<ProbeCounts>> {
+    pub fn probe_counts(&self, peer: &NodeName) -> Option<Arc<ProbeCounts>> {
         self.links.lock().meter(peer).map(|link| Arc::clone(&link.probes))
     }
 }

@@ -17,7 +17,6 @@ use super::connectivity::THROUGHPUT_FLOOR;
 use super::link::ROUND_TRIP_FLOOR;
 use super::{Node, SAMPLE_INTERVAL};
 use crate::peers::transport::{Failure, Lane};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::message::{Envelope, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};

@@ -14,7 +14,6 @@ pub(crate) use self::watchlist::{Verdict, Watchlist};
 use super::Node;
 use super::peer_rpc::{Encoding, PeerRpc};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 
 const RPC: PeerRpc<TenantReport, ReportReceipt> =
@@ -86,12 +85,9 @@ impl Node {
     fn receive_tenants(&self, report: TenantReport) -> ReportReceipt {
         self.watchlist().map_or_default(|mut watchlist| watchlist.receive(report))
     }
-}
 
-#[easy_ext::ext(NodeQuotasExt)]
-pub impl Node {
     /// Counts the tenants that are near or at a limit. Only the coordinator knows any.
-    fn tenant_counts(&self) -> TenantCounts {
+    pub fn tenant_counts(&self) -> TenantCounts {
         let counts = self.watchlist.lock().counts();
         if self.meta.is_led_here() { counts } else { TenantCounts::default() }
     }

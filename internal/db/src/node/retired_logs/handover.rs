@@ -15,7 +15,6 @@ use super::reads::peer_timeout;
 use crate::cluster::{ChangePosition, ClusterState, NodeLifecycle, NodeName};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::types::ShardId;
 
 /// A leaving holder is released after this many election timeouts, even if no node took its logs.

@@ -11,7 +11,6 @@ use super::{Passes, handover};
 use crate::cluster::{ChangePosition, ClusterState, Epoch};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Node, is_engine_of};
-use crate::prelude::*;
 use crate::raft::DiskPressure;
 use crate::raft::blocking::{blocking, offload};
 use crate::raft::types::GroupId;

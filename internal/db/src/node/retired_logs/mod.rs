@@ -42,7 +42,6 @@ use super::Node;
 use crate::cluster::{ClusterState, NodeName};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::storage::Environment;
 use crate::types::ShardId;
@@ -102,18 +101,15 @@ impl Node {
     pub(super) async fn maintain_retired_logs(self: Arc<Self>) {
         join3(keeper::run(&self), handover::release_holders(&self), retention::run(&self)).await;
     }
-}
 
-#[easy_ext::ext(NodeRetiredLogsExt)]
-pub impl Node {
     /// Returns the size of this node's copies of retired change logs.
-    fn retired_log_bytes(&self) -> u64 {
+    pub fn retired_log_bytes(&self) -> u64 {
         self.retired_logs.copies.bytes()
     }
 
     /// True if the engine `name` is a copy of an unexpired log, and has only change log rows.
     #[cfg(any(test, feature = "simulation"))]
-    fn is_retained_log(&self, state: &ClusterState, name: &str) -> bool {
+    pub fn is_retained_log(&self, state: &ClusterState, name: &str) -> bool {
         use crate::state_machine::{log_copy, record};
         use crate::storage::{Direction, KeyRange};
 
@@ -129,7 +125,7 @@ pub impl Node {
 
     /// Stalls the local reads of retired logs, and so their copying, until the node restarts.
     #[cfg(any(test, feature = "simulation"))]
-    fn stall_retired_logs(&self) {
+    pub fn stall_retired_logs(&self) {
         assert_eq!(self.retired_logs.read_permits.forget_permits(READS_MAX), READS_MAX);
     }
 }

@@ -14,7 +14,6 @@ use crate::cluster::{ChangePosition, ClusterState, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::raft::types::GroupId;
 use crate::state_machine::log_copy::{position_before, tail_bounds};

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use super::Passes;
 use crate::cluster::ClusterState;
 use crate::node::Node;
-use crate::prelude::*;
 
 /// How often the age is stored during the history time.
 const STEPS: u32 = 8;

@@ -66,7 +66,6 @@ use crate::cluster::{IndexCatalog, KeyGroups};
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
-use crate::prelude::*;
 use crate::raft::Committers;
 use crate::raft::health::HealthTable;
 use crate::raft::lock_queue::LockWaitQueue;
@@ -271,7 +270,7 @@ impl ShardRoute {
         }
     }
 
-    /// Keeps all commands in the queue until the guard is dropped. Unlike [`ShardRouteExt::pause`],
+    /// Keeps all commands in the queue until the guard is dropped. Unlike [`ShardRoute::pause`],
     /// it does not wait for the commands in flight.
     pub(super) async fn stop_intake(&self) -> Option<OwnedRwLockWriteGuard<()>> {
         Some(Arc::clone(&self.active.get()?.intake).write_owned().await)
@@ -295,7 +294,7 @@ impl ShardRoute {
         Ok(self.active()?.settings.clock.now())
     }
 
-    /// Like [`ShardRouteExt::propose_command`]. Under overload, a large command that might not commit before
+    /// Like [`ShardRoute::propose_command`]. Under overload, a large command that might not commit before
     /// `deadline` is rejected instead of being proposed.
     pub(crate) fn propose_until(
         &self,
@@ -440,39 +439,36 @@ impl ShardRoute {
     fn no_leader(&self) -> Error {
         Error::new(Reason::NoLeader, format!("{} has no leader now", self.id))
     }
-}
 
-#[easy_ext::ext(ShardRouteExt)]
-pub impl ShardRoute {
     /// Queues a command. The ticket resolves to the command's outcome.
     ///
     /// # Errors
     ///
     /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
-    fn propose_command(&self, command: Command) -> Result<Ticket> {
+    pub fn propose_command(&self, command: Command) -> Result<Ticket> {
         self.propose_until(command, None)
     }
 
     /// The key group rule of the current layout.
-    fn key_groups(&self) -> Option<KeyGroups> {
+    pub fn key_groups(&self) -> Option<KeyGroups> {
         self.current_groups()?.layout.key_groups
     }
 
     /// The write barrier that the shard's snapshots and backups share.
-    fn barrier(&self) -> &SharedBarrier {
+    pub fn barrier(&self) -> &SharedBarrier {
         &self.barrier
     }
 
     /// Fails if the local replica knows no leader. A node without a replica assumes that there is
     /// one.
-    fn check_leader(&self) -> Result<()> {
+    pub fn check_leader(&self) -> Result<()> {
         self.check_majority()?;
         self.target(self.active()?).map(drop)
     }
 
     /// Queries the other replicas for the leader, for a node that has no replica. Each is asked to
     /// transfer the leadership to itself, which changes nothing and succeeds only on the leader.
-    async fn find_leader(&self, limit: Duration) -> Option<NodeName> {
+    pub async fn find_leader(&self, limit: Duration) -> Option<NodeName> {
         let active = self.active().ok()?;
         let mut replies = FuturesUnordered::new();
         for node in self.others(active) {
@@ -490,12 +486,12 @@ pub impl ShardRoute {
     }
 
     /// Returns the latest term that the local replica knows, or 0 without a local replica.
-    fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.local_replica.load().as_ref().map_or(0, |replica| replica.vote_term())
     }
 
     /// Sets or clears the local replica.
-    fn set_local_replica(&self, replica: Option<Arc<Replica>>) {
+    pub fn set_local_replica(&self, replica: Option<Arc<Replica>>) {
         if let (Some(replica), Some(scheduler)) = (&replica, self.read_scheduler.get()) {
             replica.set_read_scheduler(scheduler);
         }
@@ -513,18 +509,18 @@ pub impl ShardRoute {
     }
 
     /// Waits until no command is in flight, and blocks new proposals until the permit is dropped.
-    async fn pause(&self) -> Option<OwnedSemaphorePermit> {
+    pub async fn pause(&self) -> Option<OwnedSemaphorePermit> {
         let slots = Arc::clone(&self.active.get()?.slots);
         slots.acquire_many_owned(IN_FLIGHT_MAX).await.ok()
     }
 
     /// The metrics of this node's replicas.
-    fn metrics(&self) -> Result<&ReplicaMetrics> {
+    pub fn metrics(&self) -> Result<&ReplicaMetrics> {
         Ok(&self.active()?.settings.metrics)
     }
 
     /// Like [`ShardRoute::propose_until`]. With a `turn`, the command keeps its order through all retries.
-    fn propose_in_turn(
+    pub fn propose_in_turn(
         &self,
         command: Command,
         deadline: Option<Instant>,
@@ -537,13 +533,13 @@ pub impl ShardRoute {
         active.queue.push_until(command, deadline, turn)
     }
 
-    fn set_token_checksums(&self, is_allowed: bool) {
+    pub fn set_token_checksums(&self, is_allowed: bool) {
         self.token_checksums.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Handles a Raft message from another replica, or a client request that another node
     /// forwarded.
-    async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
+    pub async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
         let Some(replica) = self.local_replica() else {
             return Reply::Refused(Rejection::NotHere(format!(
                 "the replica of {} is no longer on this node",

@@ -159,29 +159,10 @@ impl ShardRoute {
         let reply = scheduler.forward(node, message, traced, limit).await;
         Ok(reply.and_then(|reply| decode_reply(&reply)))
     }
-}
 
-/// Written without `easy_ext`, because the trait and its implementation need different `use` bounds.
-pub trait ShardRouteReadsExt {
     /// Returns true if `node`, which may be this node, is degraded or behind a severed link, and
     /// should therefore get only the work that no other node can do.
-    fn avoids(&self, node: &NodeName) -> bool;
-
-    /// Waits until [`Self::avoids`] is true for `node`.
-    async fn until_avoided(&self, node: &NodeName);
-
-    /// Like [`ShardRoute::ask`], for a small response that `node` has in memory. Uses the control lane,
-    /// which is already connected and has no backlog of client requests.
-    fn ask_control(
-        &self,
-        node: &NodeName,
-        request: Bytes,
-        limit: Duration,
-    ) -> Result<impl Future<Output = Result<Bytes, Failure>> + Send + use<Self>>;
-}
-
-impl ShardRouteReadsExt for ShardRoute {
-    fn avoids(&self, node: &NodeName) -> bool {
+    pub fn avoids(&self, node: &NodeName) -> bool {
         let Some(table) = self.health.get() else { return false };
         let is_impaired = if self.node_settings().is_some_and(|settings| settings.node == *node) {
             table.degradation().is_some()
@@ -191,13 +172,16 @@ impl ShardRouteReadsExt for ShardRoute {
         is_impaired && !injected_bugs::is(Bug::DegradedNodeInUse)
     }
 
-    async fn until_avoided(&self, node: &NodeName) {
+    /// Waits until [`Self::avoids`] is true for `node`.
+    pub async fn until_avoided(&self, node: &NodeName) {
         while !self.avoids(node) {
             tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
         }
     }
 
-    fn ask_control(
+    /// Like [`ShardRoute::ask`], for a small response that `node` has in memory. Uses the control lane,
+    /// which is already connected and has no backlog of client requests.
+    pub fn ask_control(
         &self,
         node: &NodeName,
         request: Bytes,

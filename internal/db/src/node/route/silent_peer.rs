@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
-use crate::prelude::*;
 use crate::raft::delivery::TRANSFER_MAX;
 use crate::raft::replica::RETRY_PAUSE;
 use crate::raft::types::NodeName;

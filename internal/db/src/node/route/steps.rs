@@ -7,7 +7,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::ShardRoute;
 use crate::command::{Change, Command, Outcome, Split};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::replica::RETRY_PAUSE;
 
 /// The pause before resending rows to an overloaded leader or a full disk. Leaders query their free
@@ -29,7 +28,7 @@ impl ShardRoute {
     /// # Errors
     ///
     /// FAILED_PRECONDITION if a later attempt to copy rows has begun; the errors of
-    /// [`ShardRouteExt::propose_command`].
+    /// [`ShardRoute::propose_command`].
     pub async fn take_step(&self, step: Split, patience: Duration) -> Result<()> {
         self.commit_step(Change::Split(step).into(), patience).await
     }
@@ -113,20 +112,19 @@ fn check_accepted(outcome: &Outcome) -> Result<()> {
     Err(Error::new(Reason::FailedPrecondition, message))
 }
 
-#[easy_ext::ext(ShardRouteStepsExt)]
-pub impl ShardRoute {
+impl ShardRoute {
     /// Like [`ShardRoute::take_step`], for any idempotent command.
     ///
     /// # Errors
     ///
     /// As [`ShardRoute::take_step`].
-    async fn commit_step(&self, command: Command, patience: Duration) -> Result<()> {
+    pub async fn commit_step(&self, command: Command, patience: Duration) -> Result<()> {
         check_accepted(&self.commit_with_retries(command, patience, 0).await?)
     }
 
     /// Returns how long the narrowest supported link needs for `bytes`. Timeouts grow by this much
     /// where progress is not observable, for example because another node replicates the data.
-    fn transfer_time(bytes: usize) -> Duration {
+    pub fn transfer_time(bytes: usize) -> Duration {
         Duration::from_secs(bytes as u64) / BYTES_PER_SECOND_MIN
     }
 }

@@ -26,7 +26,6 @@ use super::redirect::{Handover, Redirect};
 use crate::cluster::{Capability, ClusterState, ShardGroups, SwitchRecord, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::health::HealthTable;
 use crate::raft::replica::{ReadScheduler, Settings};
 use crate::raft::types::GroupId;
@@ -327,37 +326,34 @@ impl ShardRoute {
             self.indexes.store(Arc::default());
         }
     }
-}
 
-#[easy_ext::ext(ShardRouteTableExt)]
-pub impl ShardRoute {
     /// Returns the layout that owns the keys, or `None` until the node has a cluster state.
     #[inline]
-    fn current_groups(&self) -> Option<ShardGroups> {
+    pub fn current_groups(&self) -> Option<ShardGroups> {
         Some(self.layouts()?.current)
     }
 
     /// Returns the targets of the resharding that this node knows to be running.
-    fn next_groups(&self) -> Option<ShardGroups> {
+    pub fn next_groups(&self) -> Option<ShardGroups> {
         self.layouts()?.next
     }
 
     /// Returns the routes of a generation above 0 by position, if a state of this node has named it.
     /// Only a route of generation 0 can look them up.
-    fn routes_of(&self, generation: u32) -> Option<&[Arc<ShardRoute>]> {
+    pub fn routes_of(&self, generation: u32) -> Option<&[Arc<ShardRoute>]> {
         layout_of(self.table.get()?.later.as_ref()?, generation)
     }
 
     /// True if a request should expect a switch. This is only a hint, because a node can learn of a
     /// resharding and of its switch in the same update.
-    fn may_retire(&self) -> bool {
+    pub fn may_retire(&self) -> bool {
         self.layouts().is_none_or(|Layouts { current, next }| {
             next.is_some() || current.is_initial() || !current.contains(self.shard_id())
         })
     }
 
     /// Waits until the route is retired.
-    async fn retired(&self) {
+    pub async fn retired(&self) {
         let retirement = self.retirement.notified();
         if !self.was_split() {
             retirement.await;
@@ -366,27 +362,26 @@ pub impl ShardRoute {
 
     /// True if the local replica is receiving a backup. False for a follower that merely has not applied
     /// the end of a resharding that this node has observed.
-    fn is_restoring(&self) -> bool {
+    pub fn is_restoring(&self) -> bool {
         let copy = self.local_replica().and_then(|replica| replica.state().copying());
         let attempt_max = self.copy_attempt_max.load(Ordering::Relaxed);
         copy.is_some_and(|it| it.parts.is_some() && !(1..=attempt_max).contains(&it.attempt))
     }
 }
 
-#[easy_ext::ext(NodeRoutesExt)]
-pub impl Node {
+impl Node {
     /// Returns the routes of a layout by position. Empty if no state of this node has named it.
-    fn routes_of(&self, groups: ShardGroups) -> &[Arc<ShardRoute>] {
+    pub fn routes_of(&self, groups: ShardGroups) -> &[Arc<ShardRoute>] {
         self.routes.layout(groups)
     }
 
     /// Returns the routes of the current layout by position. Empty until the node has a state.
-    fn current_routes(&self) -> &[Arc<ShardRoute>] {
+    pub fn current_routes(&self) -> &[Arc<ShardRoute>] {
         self.routes.history.latest().map_or_default(|it| self.routes.layout(it.current))
     }
 
     /// Returns the routes of the current and the next layout, and of all other local replicas.
-    fn shard_routes(&self) -> std::vec::IntoIter<&Arc<ShardRoute>> {
+    pub fn shard_routes(&self) -> std::vec::IntoIter<&Arc<ShardRoute>> {
         let mut routes = Vec::new();
         if let Some(layouts) = self.routes.history.latest() {
             routes.extend(self.routes.layout(layouts.current));

@@ -471,12 +471,9 @@ impl GroupLog {
         self.shared.release_after(&self.group, beyond, position)?;
         self.shared.synced(position).await
     }
-}
 
-#[easy_ext::ext(GroupLogExt)]
-pub impl GroupLog {
     /// Returns the last purged entry.
-    fn purged(&self) -> Option<LogId> {
+    pub fn purged(&self) -> Option<LogId> {
         self.state().hard.purged
     }
 }

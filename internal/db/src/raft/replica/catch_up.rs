@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep};
 
 use super::Replica;
 use super::leadership::Leader;
-use crate::prelude::*;
 
 /// Whether a replica has caught up since its last absence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,12 +124,9 @@ impl Replica {
         let vote = self.with_server(|metrics| metrics.vote);
         vote.is_committed() && !self.has_member(vote.leader_id.node_id)
     }
-}
 
-#[easy_ext::ext(ReplicaCatchUpExt)]
-pub impl Replica {
     /// Returns whether this replica has caught up, and starts a check if one is due.
-    fn check_catch_up(&self) -> CatchUp {
+    pub fn check_catch_up(&self) -> CatchUp {
         let is_sole_voter = || self.is_leader() && self.voters() == [self.id];
         if self.is_alone() {
             return CatchUp::Done;
@@ -166,7 +162,7 @@ pub impl Replica {
     }
 
     /// Skips the first check of a new voter, which its leader has checked before the promotion.
-    fn skip_first_catch_up(&self) {
+    pub fn skip_first_catch_up(&self) {
         let mut phase = self.catch_up.phase.lock();
         if *phase == Phase::NeverChecked {
             self.last_contact.take_longest_gap();
@@ -175,7 +171,7 @@ pub impl Replica {
     }
 
     /// Starts another check, because the replica may have fallen behind while it had a leader.
-    fn repeat_catch_up(&self) {
+    pub fn repeat_catch_up(&self) {
         self.catch_up.request(&mut self.catch_up.phase.lock());
     }
 }

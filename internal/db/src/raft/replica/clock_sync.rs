@@ -36,7 +36,6 @@ use super::{Leader, RETRY_PAUSE, Replica, Settings, StandaloneWriter};
 use crate::command::{Change, Command};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::clock::ClockReading;
 use crate::raft::message::{Envelope, Reply, Request};
@@ -329,12 +328,9 @@ impl Replica {
         put_varint(&mut response, self.applied_index());
         Some(response.into())
     }
-}
 
-#[easy_ext::ext(ReplicaClockSyncExt)]
-pub impl Replica {
     /// Returns the latest term that this replica knows.
-    fn vote_term(&self) -> u64 {
+    pub fn vote_term(&self) -> u64 {
         self.with_server(|metrics| metrics.vote.leader_id.term)
     }
 }

@@ -91,12 +91,9 @@ impl Replica {
         self.node_of(candidate).is_some_and(|node| table.is_peer_degraded(&node))
             && table.has_healthy_quorum(&self.settings.node, &self.voter_nodes())
     }
-}
 
-#[easy_ext::ext(ReplicaDegradedExt)]
-pub impl Replica {
     /// Returns the index of the last applied entry, or 0 if there is none.
-    fn applied_index(&self) -> u64 {
+    pub fn applied_index(&self) -> u64 {
         self.state.applied().map_or(0, |applied| applied.index)
     }
 }

@@ -11,7 +11,6 @@ use super::Replica;
 use crate::command::{Change, Command, TxnStep};
 use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::blocking::blocking;
 use crate::raft::disk_reservation::Reservation;
 use crate::raft::queued::{QueuedCommands, RETRY_AFTER};

@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use super::Replica;
 use crate::command::{Command, decode_proposal};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::DiskPressure;
 use crate::raft::copy_space::carries_rows;
 use crate::raft::disk_space::DISK_BYTES_PER_BYTE;
@@ -139,12 +138,9 @@ impl Replica {
             self.settings.room.note_blocked_voter();
         }
     }
-}
 
-#[easy_ext::ext(ReplicaFullDisksExt)]
-pub impl Replica {
     /// Returns true if this replica cannot catch up, because it has no space for the leader's data.
-    fn is_blocked_by_space(&self) -> bool {
+    pub fn is_blocked_by_space(&self) -> bool {
         self.rejected_data_at.lock().is_some_and(|at| at.elapsed() < REJECTION_TTL)
     }
 }

@@ -42,13 +42,10 @@ impl Replica {
             Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
         }
     }
-}
 
-#[easy_ext::ext(ReplicaInboundExt)]
-pub impl Replica {
     /// Handles a request from another replica, or a request that another node addresses to the
     /// leader. Forwarded writes are handled in `node/route/` instead.
-    async fn handle_request(&self, envelope: &Envelope, mut request: Request) -> Reply {
+    pub async fn handle_request(&self, envelope: &Envelope, mut request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
             // Reject early, because openraft would log an error for every message sent to its
             // stopped task.

@@ -16,7 +16,6 @@ use tokio::time::Instant;
 
 use super::Replica;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::message::{Rejection, Reply};
 use crate::raft::types::{LeaderId, NodeName, ReplicaId};
 

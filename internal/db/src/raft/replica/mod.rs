@@ -121,7 +121,6 @@ pub use self::status::Status;
 pub(crate) use self::writes::AppendFailure;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{LeaderClockState, is_due};
 use crate::raft::commits::CommitDemand;
@@ -530,13 +529,10 @@ impl Replica {
     fn refuse_failed(&self, why: &dyn fmt::Display) -> Reply {
         Reply::Refused(Rejection::Failed(self.failed(why).message().to_owned()))
     }
-}
 
-#[easy_ext::ext(ReplicaExt)]
-pub impl Replica {
     /// Returns openraft's metrics, for simulations. A standalone replica returns equivalent values.
     #[cfg(any(test, feature = "simulation"))]
-    fn metrics(&self) -> Metrics {
+    pub fn metrics(&self) -> Metrics {
         let metrics = self.with_metrics(Clone::clone);
         if !self.is_alone() {
             return metrics;

@@ -21,7 +21,6 @@ use super::{Consensus, RETRY_PAUSE, Replica};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
-use crate::prelude::*;
 use crate::raft::message::{Rejection, Reply, Request};
 use crate::raft::types::{LeaderId, LogId, ReplicaId};
 
@@ -271,15 +270,14 @@ pub struct UnconfirmedRead(Option<LeaderId>);
 
 /// ReadIndex in the opposite order: the leader reads first, and then confirms its leadership. A
 /// write barrier can therefore end before the round trip to the quorum.
-#[easy_ext::ext(ReplicaDeferredReadExt)]
-pub impl Replica {
+impl Replica {
     /// Waits until this leader has applied everything that it has committed. A new leader does not
     /// know its commit index yet, and runs [`Replica::confirm`] instead.
     ///
     /// # Errors
     ///
     /// As [`Replica::confirm`].
-    async fn begin_deferred_read(&self) -> Result<UnconfirmedRead> {
+    pub async fn begin_deferred_read(&self) -> Result<UnconfirmedRead> {
         let claim = if self.is_alone() { None } else { self.claim() };
         let Some(claim) = claim else {
             return self.confirm().await.map(|()| UnconfirmedRead(None));
@@ -295,7 +293,7 @@ pub impl Replica {
     /// # Errors
     ///
     /// NO_QUORUM if the leader has changed since, and the errors of [`Replica::confirm`].
-    async fn confirm_deferred_read(&self, read: UnconfirmedRead) -> Result<()> {
+    pub async fn confirm_deferred_read(&self, read: UnconfirmedRead) -> Result<()> {
         let Some(leader) = read.0 else { return Ok(()) };
         if injected_bugs::is(Bug::UnconfirmedCut) {
             return Ok(());

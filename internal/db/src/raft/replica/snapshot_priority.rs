@@ -51,12 +51,9 @@ impl Replica {
         available.retain(|id| *id == self.id || self.node_of(*id).is_some_and(is_healthy));
         self.with_server(|metrics| is_majority(metrics.membership_config.membership(), &available))
     }
-}
 
-#[easy_ext::ext(ReplicaSnapshotPriorityExt)]
-pub impl Replica {
     /// Returns the nodes whose voters need a snapshot. Empty unless this replica is the leader.
-    fn nodes_needing_snapshot(&self) -> BTreeSet<NodeName> {
+    pub fn nodes_needing_snapshot(&self) -> BTreeSet<NodeName> {
         self.voters_needing_snapshot().into_iter().filter_map(|id| self.node_of(id)).collect()
     }
 }

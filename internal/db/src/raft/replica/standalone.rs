@@ -41,7 +41,6 @@ use crate::cluster::IndexCatalog;
 use crate::command::{Outcome, encode_proposal_with};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::committer::{Committers, Item};
 use crate::raft::disk_reservation::Reservation;
 use crate::raft::encoding::entry_bytes;

@@ -8,7 +8,6 @@ use openraft::errors::Fatal;
 
 use super::{Consensus, Metrics, Replica};
 use crate::peers::TransferStatus;
-use crate::prelude::*;
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId};
 
 /// The status of a group, as seen by one of its replicas.
@@ -100,30 +99,27 @@ impl Replica {
         };
         why.map(|why| format!("{} has failed: {why}", self.group))
     }
-}
 
-#[easy_ext::ext(ReplicaStatusExt)]
-pub impl Replica {
     /// True if too many voters are unreachable from this node for the others to form a quorum.
-    fn is_in_minority(&self) -> bool {
+    pub fn is_in_minority(&self) -> bool {
         let (voters, missing) = self.missing_voters();
         !missing.is_empty() && 2 * missing.len() >= voters
     }
 
     /// Returns the number of terms in which this replica has seen a leader since it was opened.
-    fn leaders_seen(&self) -> u64 {
+    pub fn leaders_seen(&self) -> u64 {
         self.leaders_seen.load(Ordering::Relaxed)
     }
 
     /// Returns true if this voter or learner is running, and has committed entries to apply.
-    fn has_entries_to_apply(&self) -> bool {
+    pub fn has_entries_to_apply(&self) -> bool {
         let committed =
             self.with_metrics(|it| it.local_committed.filter(|_| it.running_state.is_ok()));
         committed.is_some_and(|committed| committed.index > self.applied_index())
     }
 
     /// Returns the index of the last entry that has been removed from the log.
-    fn purged_index(&self) -> Option<u64> {
+    pub fn purged_index(&self) -> Option<u64> {
         self.with_metrics(|metrics| metrics.purged.map(|log_id| log_id.index))
     }
 }

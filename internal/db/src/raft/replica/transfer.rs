@@ -14,7 +14,6 @@ use super::leadership::Leader;
 use super::{APPEND_ENTRIES_MAX, OpenRaft, RETRY_PAUSE, Replica};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::{NodeName, ReplicaId};
 
 /// Interval between probes of the successor while a leader steps down.
@@ -184,14 +183,11 @@ impl Replica {
             }
         }
     }
-}
 
-#[easy_ext::ext(ReplicaTransferExt)]
-pub impl Replica {
     /// Returns the first of `candidates` that has caught up, or else the candidate that has applied
     /// the most entries. Waits at most one heartbeat interval for their progress, and returns the
     /// first candidate if none responds.
-    async fn choose_successor(&self, candidates: &[NodeName]) -> Option<NodeName> {
+    pub async fn choose_successor(&self, candidates: &[NodeName]) -> Option<NodeName> {
         let (mut best, others) = candidates.split_first()?;
         if others.is_empty() {
             return Some(best.clone());

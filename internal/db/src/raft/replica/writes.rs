@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::Replica;
 use crate::command::encode_proposal_with;
-use crate::prelude::*;
 use crate::raft::queued::QueuedCommands;
 use crate::raft::responder::{EntryResult, Responder};
 use crate::raft::types::Outcomes;

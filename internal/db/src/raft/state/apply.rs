@@ -434,12 +434,9 @@ impl ReplicaState {
         let message = format!("{}: log entry {}: {error}", self.group, entry.log_id);
         Error::new(Reason::Corruption, message)
     }
-}
 
-#[easy_ext::ext(ReplicaStateApplyExt)]
-pub impl ReplicaState {
     /// Returns the rules for the entries that this replica proposes.
-    fn rules(&self) -> EntryRules {
+    pub fn rules(&self) -> EntryRules {
         let is_etcd = self.requires_etcd_mode.load(Ordering::Relaxed);
         EntryRules::for_version(self.rules_version.load(Ordering::Relaxed), is_etcd)
     }

@@ -174,10 +174,9 @@ impl ScanPacer {
     }
 }
 
-#[easy_ext::ext(ReplicaStateCountExt)]
-pub impl ReplicaState {
+impl ReplicaState {
     /// Returns the cached count if it is still valid, or else an estimate. Reads no documents.
-    fn document_count(&self) -> DocumentCount {
+    pub fn document_count(&self) -> DocumentCount {
         let generation = self.current.load();
         let last = *generation.counter.last.lock();
         if let Some(last) = last {
@@ -195,7 +194,7 @@ pub impl ReplicaState {
 
     /// Scans the documents unless the cached count is valid. Concurrent calls share one scan, which
     /// continues in the background if the returned future is dropped.
-    async fn count_documents(&self, pacer: &Arc<ScanPacer>) {
+    pub async fn count_documents(&self, pacer: &Arc<ScanPacer>) {
         let next_scan = Arc::clone(&self.current.load().counter.next_scan);
         let mut next_scan = next_scan.lock_owned().await;
 

@@ -15,7 +15,6 @@ use super::{ReplicaState, long_entries, rows};
 use crate::command::{Command, EntryRules};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::entry_memory::EntryMemory;
 use crate::raft::types::{LogId, Outcomes};
 use crate::state_machine::memory::{MemoryOverflow, MemoryPlan};

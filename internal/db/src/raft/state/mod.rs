@@ -528,24 +528,21 @@ impl ReplicaState {
             }
         }
     }
-}
 
-#[easy_ext::ext(ReplicaStateExt)]
-pub impl ReplicaState {
     /// Returns true if a resharding is draining the shard, as of the last applied entry.
-    fn is_draining(&self) -> bool {
+    pub fn is_draining(&self) -> bool {
         self.drained_by().is_some()
     }
 
     /// Returns the progress of the latest attempt to copy rows from or to this shard, for example
     /// during a split. Returns `None` if there was no attempt.
-    fn copying(&self) -> Option<CopyProgress> {
+    pub fn copying(&self) -> Option<CopyProgress> {
         self.head().copying()
     }
 
     /// Returns the catalog of secondary indexes as of the last applied entry, or `None` if the shard
     /// never had an index.
-    fn indexes(&self) -> Option<Arc<ShardCatalog>> {
+    pub fn indexes(&self) -> Option<Arc<ShardCatalog>> {
         self.head().indexes
     }
 }

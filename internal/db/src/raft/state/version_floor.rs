@@ -25,7 +25,6 @@ use std::ops::Range;
 use super::{ReplicaState, engine_name};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::{GroupId, random_id};
 use crate::state_machine::etcd::raise_revision;
 use crate::state_machine::{ChangeLogBounds, last_version, record};

@@ -7,7 +7,7 @@
 
 use kvstore_json::Field;
 
-use crate::cluster::{IndexDefinition, IndexPatternExt as _, KeyGroups, KeyPattern};
+use crate::cluster::{IndexDefinition, KeyGroups, KeyPattern};
 use crate::storage::KeyRange;
 use crate::types::beyond_prefix;
 

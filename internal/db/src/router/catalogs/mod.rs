@@ -24,7 +24,6 @@ use crate::cluster::{Capability, ClusterState, TransitionError, VersionGate as _
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::shard::Shard;
 use crate::telemetry::Metrics;
@@ -71,14 +70,13 @@ pub fn shard_deadline(deadline: Instant) -> Instant {
     now + SHARD_WAIT_MAX.min(deadline.saturating_duration_since(now) / 2)
 }
 
-#[easy_ext::ext(RouterCatalogsExt)]
-pub impl Router {
+impl Router {
     /// Commits a `transition` of the catalog `C`. Returns its result with the resulting catalog.
     ///
     /// # Errors
     ///
     /// As [`Meta::change`](crate::node::Meta::change).
-    async fn change_catalog<C: Catalog, T>(
+    pub async fn change_catalog<C: Catalog, T>(
         &self,
         node: &Node,
         transition: &(dyn Fn(&mut ClusterState) -> Result<T, TransitionError> + Sync),
@@ -100,7 +98,7 @@ pub impl Router {
 
     /// Sends a changed catalog to the shards of both layouts, so that it applies to the next request.
     /// Errors are ignored, because each shard's leader also follows the cluster's catalog.
-    async fn publish_catalog<C: Catalog>(&self, catalog: &C, deadline: Instant) {
+    pub async fn publish_catalog<C: Catalog>(&self, catalog: &C, deadline: Instant) {
         if catalog.generation() == 0 {
             return;
         }
@@ -110,9 +108,7 @@ pub impl Router {
             async |shard: &Shard| wait(shard.propose_command(catalog.command())?, deadline).await;
         join_all(self.live_shards().map(publish)).await;
     }
-}
 
-impl Router {
     /// Runs `read` on one replica of each shard that responds. Also returns the number of shards.
     pub(super) async fn read_available<T>(
         &self,

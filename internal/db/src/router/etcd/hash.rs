@@ -10,7 +10,6 @@ use crate::command::etcd::{
     EtcdError, EtcdRead, EtcdResponse, KeySpan, RangeQuery, Record, RecordMeta, Revision,
 };
 use crate::error::{Error, Reason};
-use crate::prelude::*;
 use crate::router::offload::blocking;
 use crate::router::{Freshness, Router};
 use crate::shard::ReadHandle;

@@ -23,7 +23,6 @@ use crate::command::etcd::{
 };
 use crate::command::{Change, LeaseUser, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::shard::Shard;
 use crate::types::LeaseId;
 
@@ -137,17 +136,14 @@ impl Router {
         let outcomes = self.gather(read, shards, freshness, deadline).await?.into_complete()?;
         outcomes.into_iter().flatten().next().ok_or_else(unexpected_response)
     }
-}
 
-#[easy_ext::ext(RouterEtcdExt)]
-pub impl Router {
     /// Returns the shard that holds all keys.
-    fn etcd_shard(&self) -> &Shard {
+    pub fn etcd_shard(&self) -> &Shard {
         &self.shards()[0]
     }
 
     /// Reads the current and the compacted revision.
-    async fn etcd_revisions(
+    pub async fn etcd_revisions(
         &self,
         freshness: Freshness,
         deadline: Instant,
@@ -162,7 +158,7 @@ pub impl Router {
 
     /// Runs a transaction. `freshness` applies only if no branch writes, in which case the
     /// transaction needs no log entry.
-    async fn etcd_txn(
+    pub async fn etcd_txn(
         &self,
         txn: EtcdTxn,
         user: LeaseUser,
@@ -182,12 +178,16 @@ pub impl Router {
     }
 
     /// Makes the revisions before `revision` unreadable. The leader trims them later.
-    async fn etcd_compact(&self, revision: Revision, deadline: Instant) -> EtcdResult<Revision> {
+    pub async fn etcd_compact(
+        &self,
+        revision: Revision,
+        deadline: Instant,
+    ) -> EtcdResult<Revision> {
         Ok(self.propose_etcd(EtcdCommand::Compact(revision), deadline).await?.0)
     }
 
-    /// Creates the lease `id`, within the same limits as [`grant_lease`](crate::prelude::RouterLeasesExt::grant_lease).
-    async fn etcd_grant(
+    /// Creates the lease `id`, within the same limits as [`Router::grant_lease`].
+    pub async fn etcd_grant(
         &self,
         id: LeaseId,
         ttl: TtlSeconds,
@@ -217,7 +217,7 @@ pub impl Router {
     }
 
     /// Ends a lease, and waits until its keys are deleted.
-    async fn etcd_revoke(
+    pub async fn etcd_revoke(
         &self,
         id: LeaseId,
         user: LeaseUser,

@@ -9,10 +9,9 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryPolicy};
+use crate::cluster::{ClusterState, HistoryPolicy};
 use crate::error::Result;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::router::Router;
 use crate::router::catalogs::{STEP_TIMEOUT, StepResult};
 use crate::shard::Shard;

@@ -15,13 +15,12 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::cluster::ClusterState;
 use crate::cluster::history_time::{TimeRecords, epoch_of, wall_of};
-use crate::cluster::{ClusterState, ClusterStateHistoryExt as _};
 use crate::command::{KeyHistoryCommand, Outcome};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::router::catalogs::{STEP_TIMEOUT, shard_deadline};
 use crate::router::{Router, rejection_error, wait};
 use crate::shard::Shard;
@@ -168,10 +167,7 @@ impl Router {
         })
         .await
     }
-}
 
-#[easy_ext::ext(RouterHistoryClocksExt)]
-pub impl Router {
     /// Ensures that every later change is dated after `cut`, like a closed timestamp in CockroachDB.
     /// Otherwise a write that is waiting for a lock could still alter the state of that time. `now` is
     /// the current history time.
@@ -179,7 +175,12 @@ pub impl Router {
     /// # Errors
     ///
     /// The error of an unavailable shard, because any shard can be the primary of a transaction.
-    async fn close_history(&self, cut: Timestamp, now: Timestamp, deadline: Instant) -> Result<()> {
+    pub async fn close_history(
+        &self,
+        cut: Timestamp,
+        now: Timestamp,
+        deadline: Instant,
+    ) -> Result<()> {
         debug_assert!(cut < now, "closing a future time would date writes in the future");
 
         // A report from the future belongs to a wrong clock, or to epochs that a restore has replaced.

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::cluster::{Capability, ClusterState, ClusterStateHistoryExt as _, HistoryCatalog};
+use crate::cluster::{Capability, ClusterState, HistoryCatalog};
 use crate::command::{Command, KeyHistoryCommand};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::router::Router;
 use crate::router::catalogs::Catalog;
@@ -47,11 +46,10 @@ impl Catalog for HistoryCatalog {
     }
 }
 
-#[easy_ext::ext(RouterHistoryPoliciesExt)]
-pub impl Router {
+impl Router {
     /// Returns the estimated bytes of one replica of each policy in `ids`. The map is empty if a
     /// shard does not respond promptly.
-    async fn history_sizes(&self, ids: &[u64], deadline: Instant) -> BTreeMap<u64, u64> {
+    pub async fn history_sizes(&self, ids: &[u64], deadline: Instant) -> BTreeMap<u64, u64> {
         if ids.is_empty() {
             return BTreeMap::new();
         }

@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::command::{KeyHistoryCommand, Outcome};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::{Router, rejection_error, wait};
 use crate::types::{Key, ShardId};
 use crate::util::time::Timestamp;
@@ -69,16 +68,13 @@ impl Router {
         }
         Ok(total)
     }
-}
 
-#[easy_ext::ext(RouterHistoryPurgesExt)]
-pub impl Router {
     /// Deletes the past versions of `key` as cluster version 6 does, and returns their number.
     ///
     /// # Errors
     ///
     /// As [`Router::put`].
-    async fn purge_key(&self, key: &Key, deadline: Instant) -> Result<u32> {
+    pub async fn purge_key(&self, key: &Key, deadline: Instant) -> Result<u32> {
         let command = |_| KeyHistoryCommand::Purge { key: key.clone() };
         match self.propose_purge(key, &command, deadline).await? {
             Outcome::Purged { count } => Ok(count),
@@ -92,7 +88,7 @@ pub impl Router {
     /// # Errors
     ///
     /// As [`Router::put`]. Some of the keys may be purged.
-    async fn purge_keys(
+    pub async fn purge_keys(
         &self,
         keys: Vec<Key>,
         removed_by: Timestamp,

@@ -45,17 +45,18 @@ impl Router {
         let read = Read::versions(query);
         self.gather_resolved(&read, &(slices, shards), Freshness::Linearizable, deadline).await
     }
-}
 
-#[easy_ext::ext(RouterVersionsExt)]
-pub impl Router {
     /// Reads one page of the key history. The read is linearizable for each key, and includes the
     /// transactions that have committed but still hold locks.
     ///
     /// # Errors
     ///
     /// As other reads.
-    async fn read_versions(&self, query: &VersionQuery, deadline: Instant) -> Result<VersionPage> {
+    pub async fn read_versions(
+        &self,
+        query: &VersionQuery,
+        deadline: Instant,
+    ) -> Result<VersionPage> {
         let gather = |slices| self.gather_versions(slices, query.clone(), deadline);
         let pages = Box::pin(self.across_switches(gather)).await?;
         Ok(VersionPage::merge(pages, query))

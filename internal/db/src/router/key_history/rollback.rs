@@ -60,14 +60,13 @@ pub enum RollbackOutcome {
     Fenced,
 }
 
-#[easy_ext::ext(RouterRollbackExt)]
-pub impl Router {
+impl Router {
     /// Atomically applies one of `writes` for each of `steps`. Without `writes`, runs a fence.
     ///
     /// # Errors
     ///
     /// As [`Router::txn`].
-    async fn roll_back(
+    pub async fn roll_back(
         &self,
         steps: &[RollbackStep],
         writes: Option<Vec<Restoration>>,

@@ -6,10 +6,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryPolicy};
+use crate::cluster::{ClusterState, HistoryPolicy};
 use crate::error::Result;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::router::catalogs::StepResult;
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::PassKind;

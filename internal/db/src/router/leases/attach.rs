@@ -14,7 +14,6 @@ use super::super::shard_map::ShardMap;
 use super::{by_home, lease_error, merged};
 use crate::command::{LeaseOutcome, Txn, TxnOutcome};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::shard::leases::LeaseQuery;
 use crate::types::{Key, LeaseId, RequestId};
 

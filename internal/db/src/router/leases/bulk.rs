@@ -7,7 +7,6 @@ use super::super::Router;
 use crate::access::principal_name;
 use crate::command::LeaseUser;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::types::LeaseId;
 
 /// The number of leases, of any owner, that one call examines.
@@ -34,13 +33,10 @@ impl Router {
 
         self.across_switches(|slices| self.release_all(slices, ids, deadline)).await
     }
-}
 
-#[easy_ext::ext(RouterLeasesBulkExt)]
-pub impl Router {
     /// Revokes the leases of all current and deleted users named `owner` in the page that starts at
     /// `from`, and deletes their keys. With `dry_run`, only counts the leases. Idempotent.
-    async fn revoke_leases_of(
+    pub async fn revoke_leases_of(
         &self,
         owner: &str,
         from: LeaseId,

@@ -4,15 +4,13 @@
 use tokio::time::Instant;
 
 use crate::error::Result;
-use crate::prelude::*;
 use crate::router::Router;
 use crate::shard::leases::{LeaseQuery, LiveLease};
 use crate::types::{Key, LeaseId};
 
-#[easy_ext::ext(RouterLeasesEtcdExt)]
-pub impl Router {
+impl Router {
     /// Returns the live leases among `ids`, regardless of their owners.
-    async fn etcd_find_leases(
+    pub async fn etcd_find_leases(
         &self,
         ids: Vec<LeaseId>,
         deadline: Instant,
@@ -23,7 +21,7 @@ pub impl Router {
 
     /// Reads a page of a lease's keys, starting at `from`. Also returns the start of the next page,
     /// if there is one. A page may be empty although more follow.
-    async fn etcd_lease_keys(
+    pub async fn etcd_lease_keys(
         &self,
         id: LeaseId,
         from: Option<Key>,

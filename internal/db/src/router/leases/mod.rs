@@ -26,7 +26,6 @@ use crate::command::{
     new_lease_id,
 };
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::types::random_id;
 use crate::shard::leases::{LeaseQuery, LeaseReport, LiveLease};
 use crate::state_machine::Fingerprint;
@@ -126,12 +125,9 @@ impl Router {
             other => Err(rejection_error(other, request_id.as_ref())),
         }
     }
-}
 
-#[easy_ext::ext(RouterLeasesExt)]
-pub impl Router {
     /// Creates a lease for `owner`, and returns its id.
-    async fn grant_lease(
+    pub async fn grant_lease(
         &self,
         ttl: TtlSeconds,
         owner: &str,
@@ -173,7 +169,7 @@ pub impl Router {
     }
 
     /// Renews leases with one command per home. Returns the leases that have ended, in id order.
-    async fn renew_leases(
+    pub async fn renew_leases(
         &self,
         ids: &[LeaseId],
         user: &LeaseUser,
@@ -200,7 +196,12 @@ pub impl Router {
 
     /// Ends a lease and removes its keys. Returns false if the lease had already ended, in which
     /// case any remaining keys are removed too.
-    async fn revoke_lease(&self, id: LeaseId, user: &LeaseUser, deadline: Instant) -> Result<bool> {
+    pub async fn revoke_lease(
+        &self,
+        id: LeaseId,
+        user: &LeaseUser,
+        deadline: Instant,
+    ) -> Result<bool> {
         let (slices, ended, backlog) = self.end_lease(id, user, deadline).await?;
         if slices.count > 1 || backlog != LeaseBacklog::Empty {
             let ids = [id];
@@ -217,7 +218,7 @@ pub impl Router {
     }
 
     /// Returns a live lease that `user` may use.
-    async fn get_lease(
+    pub async fn get_lease(
         &self,
         id: LeaseId,
         user: &LeaseUser,
@@ -237,7 +238,7 @@ pub impl Router {
     }
 
     /// Reads the first keys of a lease from all shards.
-    async fn lease_keys(&self, id: LeaseId, deadline: Instant) -> Result<LeaseReport> {
+    pub async fn lease_keys(&self, id: LeaseId, deadline: Instant) -> Result<LeaseReport> {
         let read = &Read::leases(LeaseQuery::Keys(id));
         let gather = |slices: ShardMap| async move {
             let shards = (slices, slices.shards().collect());
@@ -247,7 +248,7 @@ pub impl Router {
     }
 
     /// Returns up to `limit` leases that `user` may use, in id order and starting at `from`.
-    async fn list_leases(
+    pub async fn list_leases(
         &self,
         from: LeaseId,
         user: &LeaseUser,

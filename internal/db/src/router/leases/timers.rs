@@ -19,7 +19,6 @@ use super::super::{Router, wait};
 use crate::command::{Change, LeaseBacklog, LeaseCommand, Postponement};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::types::{LeaderId, LogId};
 use crate::shard::leases::LeaseQuery;

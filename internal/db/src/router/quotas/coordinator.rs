@@ -11,13 +11,12 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::{ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, Quota};
+use crate::cluster::Quota;
 use crate::command::{QuotaCommand, QuotaMark};
 use crate::error::Result;
 use crate::node::Node;
 use crate::node::events::{Event, EventKind};
 use crate::node::quotas::{Fullness, ReachedLimits, Verdict, is_notable};
-use crate::prelude::*;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};

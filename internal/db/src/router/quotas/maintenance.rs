@@ -9,10 +9,9 @@ use tokio::time::{Instant, sleep};
 
 use super::coordinator::coordinate;
 use super::reporter::Reporter;
-use crate::cluster::{ClusterState, ClusterStateQuotasExt as _, QuotaCatalog};
+use crate::cluster::{ClusterState, QuotaCatalog};
 use crate::error::Result;
 use crate::node::Node;
-use crate::prelude::*;
 use crate::router::Router;
 use crate::router::catalogs::{Jobs, Pacer, StepResult, align};
 use crate::shard::Shard;

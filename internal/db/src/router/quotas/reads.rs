@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::cluster::{Capability, ClusterState, ClusterStateQuotasExt as _, Quota, QuotaCatalog};
+use crate::cluster::{Capability, ClusterState, Quota, QuotaCatalog};
 use crate::command::{Command, QuotaCommand};
 use crate::error::Result;
 use crate::node::quotas::ReachedLimits;
@@ -112,12 +112,9 @@ impl Router {
             Ok(reading)
         })
     }
-}
 
-#[easy_ext::ext(RouterQuotasExt)]
-pub impl Router {
     /// True if every shard confirms in time that it has counted its keys for `catalog`.
-    async fn has_counted(&self, catalog: &QuotaCatalog, deadline: Instant) -> bool {
+    pub async fn has_counted(&self, catalog: &QuotaCatalog, deadline: Instant) -> bool {
         let reading = self.read_quotas(QuotaQuery::Tenants(Vec::new()), deadline).await;
         reading.is_ok_and(|reading| reading.is_counted(catalog.generation))
     }
@@ -127,7 +124,7 @@ pub impl Router {
     /// # Errors
     ///
     /// The error of an unavailable shard.
-    async fn tenant_page<'a>(
+    pub async fn tenant_page<'a>(
         &self,
         catalog: &'a QuotaCatalog,
         prefix: &str,

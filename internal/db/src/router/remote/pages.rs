@@ -19,7 +19,6 @@ use bytes::Bytes;
 
 use super::{put_count, put_value, read_value, read_version, ttl};
 use crate::command::fields::{read_key, read_many, read_text};
-use crate::prelude::*;
 use crate::router::merge::{ReadItem, ReadPage};
 use crate::router::ordered::SortKeys;
 use crate::router::{Query, ScanReport, Selection};

@@ -10,7 +10,6 @@ use uuid::Uuid;
 use super::*;
 use crate::cluster::{HistoryCatalog, HistoryPolicy};
 use crate::command::TxnId;
-use crate::prelude::*;
 use crate::router::fuzzing::{read_request, read_response};
 use crate::router::index_statistics::{IndexReport, IndexUse};
 use crate::router::ordered::SortKeys;

@@ -9,7 +9,6 @@ use super::context::{Context, Work};
 use super::driver::Driver;
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::router::merge::{ReadItem, stored_key};
 use crate::types::{Value, Version};
 

@@ -13,7 +13,6 @@ use super::context::Context;
 use super::entries::PathScan;
 use super::{PAGE_BYTES_MAX, TOTALS_BYTES_MAX, UsedPaths};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::router::plan::AccessPath;
 use crate::router::totals::{EntryTotals, Totals};
 use crate::shard::{DOCUMENT_COST, DocumentFetcher, ScannedRow, document_rows};

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep};
 use super::{BACKOFF_MAX, Snapshot, SnapshotGuard, new_id};
 use crate::command::etcd::{KeySpan, RangeQuery, Record, Revision};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::etcd::EtcdResult;
 use crate::router::{EtcdFailure, Freshness, RangeReader, Router};
 use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow};

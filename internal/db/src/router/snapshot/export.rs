@@ -16,23 +16,21 @@ use crate::router::{Freshness, Router};
 use crate::shard::export::{ExportPage, ExportRequest, export};
 use crate::types::ShardId;
 
-#[easy_ext::ext(SnapshotExt)]
-pub impl Snapshot {
+impl Snapshot {
     /// Returns the shards of the snapshot, in order.
-    fn shards(&self) -> impl Iterator<Item = ShardId> {
+    pub fn shards(&self) -> impl Iterator<Item = ShardId> {
         self.slices.shards()
     }
 }
 
-#[easy_ext::ext(RouterSnapshotExportExt)]
-pub impl Router {
+impl Router {
     /// Returns the sequence number of each shard's next change, or 0 for a shard without a change
     /// log. Does not pause writes.
     ///
     /// # Errors
     ///
-    /// As [`read_key`](crate::prelude::RouterGetExt::read_key).
-    async fn change_log_ends(&self, deadline: Instant) -> Result<BTreeMap<ShardId, u64>> {
+    /// As [`Router::read_key`].
+    pub async fn change_log_ends(&self, deadline: Instant) -> Result<BTreeMap<ShardId, u64>> {
         let read = &Read::changes(None, 0);
         let gather = |slices: ShardMap| async move {
             let all = (slices, slices.shards().collect());
@@ -47,8 +45,8 @@ pub impl Router {
     ///
     /// # Errors
     ///
-    /// As [`read_key`](crate::prelude::RouterGetExt::read_key). SNAPSHOT_GONE if the view has expired.
-    async fn export(
+    /// As [`Router::read_key`]. SNAPSHOT_GONE if the view has expired.
+    pub async fn export(
         &self,
         snapshot: &Snapshot,
         shard: ShardId,

@@ -14,7 +14,6 @@ use uuid::Uuid;
 
 use super::{BACKOFF_MAX, FIRST_BACKOFF, Snapshot, SnapshotGuard, new_id};
 use crate::error::{Kind, Result};
-use crate::prelude::*;
 use crate::raft::state::views::View;
 use crate::router::remote::EncounteredLock;
 use crate::router::shard_map::ShardMap;
@@ -75,12 +74,9 @@ impl Router {
         let locks = std::mem::take(&mut page.locks);
         page.into_complete().map(|_| locks)
     }
-}
 
-#[easy_ext::ext(RouterSnapshotKeyGroupExt)]
-pub impl Router {
     /// As [`Router::snapshot`], but the snapshot is valid only for the range of `query`.
-    async fn snapshot_for(&self, query: &Query, deadline: Instant) -> Result<Snapshot> {
+    pub async fn snapshot_for(&self, query: &Query, deadline: Instant) -> Result<Snapshot> {
         self.sample_range(query);
         let mut discarded = 0;
         let mut backoff = FIRST_BACKOFF;

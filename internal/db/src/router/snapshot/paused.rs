@@ -8,7 +8,6 @@ use uuid::Uuid;
 
 use crate::error::{Error, Reason, Result};
 use crate::node::{Admission, pause_writes};
-use crate::prelude::*;
 use crate::router::Router;
 use crate::router::remote::{ReadRequest, ReadResponse, ReadResult, Step};
 use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo};

@@ -51,7 +51,6 @@ use crate::command::{
 };
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::types::{random_id, spawn};
 use crate::state_machine::Fingerprint;
 use crate::state_machine::locks::{AGE_RANDOM_BITS, Verdict};
@@ -496,12 +495,9 @@ impl Router {
         let here = route.local_replica().map(|replica| replica.now());
         told.max(here).map_or_else(|| route.wall_clock(), Ok)
     }
-}
 
-#[easy_ext::ext(RouterCoordinatorExt)]
-pub impl Router {
     /// Proposes a two-phase commit step to a shard and waits for the outcome.
-    async fn take_txn_step(
+    pub async fn take_txn_step(
         &self,
         shard: ShardId,
         step: TxnStep,

@@ -28,7 +28,6 @@ use super::shard_map::ShardMap;
 use super::{Batch, Router, rejection_error, wait};
 use crate::command::{Change, Outcome, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::types::spawn;
 use crate::state_machine::Fingerprint;
 use crate::types::RequestId;

@@ -11,7 +11,6 @@ use super::super::Router;
 use crate::command::{PrepareNumbers, TxnId, TxnStep};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::shard::Shard;
 use crate::state_machine::locks::{Decision, PreparedTxn};
 use crate::types::ShardId;

@@ -32,7 +32,6 @@ use super::large_changes::LargeChanges;
 use super::position::{Lookups, Position, checksum};
 use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::gather::GatherResult;
 use crate::router::remote::ShardChanges;
 use crate::router::shard_map::ShardMap;

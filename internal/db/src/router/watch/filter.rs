@@ -92,12 +92,9 @@ impl Filter {
         let before = after.checked_sub(1).and_then(|last| self.ranges.get(last));
         before.is_some_and(|(_, end)| end.as_deref().is_none_or(|end| key < end))
     }
-}
 
-#[easy_ext::ext(FilterExt)]
-pub impl Filter {
     /// A hash of the set of matching keys.
-    fn fingerprint(&self) -> u64 {
+    pub fn fingerprint(&self) -> u64 {
         let mut hash = Xxh64::new(0);
         for (start, end) in &self.ranges {
             for part in [Some(start), end.as_ref()] {

@@ -69,7 +69,6 @@ use super::selection::Selection;
 use super::shard_map::ShardMap;
 use crate::budget::Account;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::state_machine::Event;
 
 /// Target size of the changes in a message. A single change may exceed it.
@@ -232,13 +231,10 @@ impl Watcher {
         let positions = self.cursors.iter_mut().map(Cursor::resume_position).collect();
         token_at(router, self.fingerprint, self.slices, positions)
     }
-}
 
-#[easy_ext::ext(WatcherExt)]
-pub impl Watcher {
     /// Applies `selection` to the state scan. The caller applies it to the events, which all
     /// watchers share.
-    fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
+    pub fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
         self.selection = selection;
         self
     }
@@ -249,7 +245,7 @@ pub impl Watcher {
     /// # Errors
     ///
     /// Any read error. The watcher remains usable.
-    async fn next_update(
+    pub async fn next_update(
         &mut self,
         router: &Router,
         until: Option<Instant>,
@@ -318,7 +314,7 @@ pub impl Watcher {
     }
 
     /// Returns a token for the current position without waiting, if it is safe to resume there.
-    fn current_token(&mut self, router: &Router) -> Option<String> {
+    pub fn current_token(&mut self, router: &Router) -> Option<String> {
         if self.is_reading || !self.can_issue_token() {
             return None;
         }

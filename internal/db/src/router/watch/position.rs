@@ -16,7 +16,6 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};

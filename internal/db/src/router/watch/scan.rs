@@ -8,7 +8,6 @@ use super::cursor::Milestone;
 use super::{READ_WITHIN, WatchMessage, Watcher};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::router::Router;
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};

@@ -12,7 +12,6 @@ use super::index::Registration;
 use super::token::Token;
 use super::{BEGIN_POLL, Filter, Position, Start, TOKEN_EVERY, Watcher};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::Router;
 use crate::router::shard_map::ShardMap;
 

@@ -15,7 +15,6 @@ use super::{Position, Watcher};
 use crate::cluster::{ChangePosition, ShardGroups, SwitchRecord};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::raft::delivery::TRANSFER_MAX;
 use crate::router::Router;
 use crate::router::shard_map::ShardMap;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use crate::cluster::{HistoryCatalog, HistoryPolicy};
 use crate::command::{KeyHistoryCommand, Outcome};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::shard::{ReadHandle, Shard, key_text};

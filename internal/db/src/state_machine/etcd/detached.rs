@@ -15,7 +15,6 @@ use sha2::{Digest as _, Sha256};
 use super::PAGE_BYTES;
 use crate::command::etcd::{EtcdError, EtcdOutcome, EtcdResponse, RangeResult, Record, Revision};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::state_machine::entry_batch::EntryBatch;
 use crate::state_machine::events::detach_previous;
 use crate::state_machine::record::{RowKey, StoredDocument};

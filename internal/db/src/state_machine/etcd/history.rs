@@ -11,7 +11,6 @@ use super::{Verdict, detached};
 use crate::command::etcd::{EtcdError, EtcdResponse, Revision};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::state_machine::change_log::change_key;
 use crate::state_machine::events::{EventSummary, summarize_revision};
 use crate::state_machine::memory::MemoryPlan;

@@ -10,7 +10,6 @@ use crate::command::etcd::{
 };
 use crate::command::fields::{read_bool, read_count, read_key};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::work::WorkBudget;
 use crate::storage::{Direction, KeyRange, Reader};

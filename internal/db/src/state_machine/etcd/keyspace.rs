@@ -22,7 +22,6 @@ use crate::command::etcd::{
     EtcdError, KeySpan, RangeCollector, RangeQuery, RangeResult, Record, RecordMeta, Revision,
 };
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::state_machine::record::{StoredDocument, document_key};
 use crate::state_machine::work::WorkBudget;
 use crate::state_machine::{ChangeLogBounds, malformed};

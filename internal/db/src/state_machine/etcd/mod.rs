@@ -44,7 +44,6 @@ use crate::command::{
     Outcome, QuotaViolation, Txn, Update,
 };
 use crate::error::Result;
-use crate::prelude::*;
 use crate::types::{Key, LeaseId, Value, Version};
 
 /// The response to a command, or the reason why it changed nothing.

@@ -4,7 +4,6 @@ use super::keyspace::{Keyspace, RecentWrites};
 use super::txn::Evaluation;
 use crate::command::etcd::{EtcdError, EtcdOutcome, EtcdRead, EtcdResponse};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::work::WorkBudget;
 use crate::storage::Reader;

@@ -19,7 +19,6 @@ use bytes::Bytes;
 use crate::command::etcd::{Record, RecordMeta, Revision};
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::state_machine::change_log::{ROW_BYTES_MAX, change_key};
 use crate::state_machine::events::{EtcdEvent, HEADER_BYTES, decode_revision, put_revised};
 use crate::state_machine::record::{DOCUMENT, HISTORY, RowKey};

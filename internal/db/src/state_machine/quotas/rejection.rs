@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::command::{QuotaLimit, QuotaViolation};
-use crate::error::{Cause, Error, ErrorExt as _};
+use crate::error::{Cause, Error};
 
 /// Exceeds the usual deadlines, so that released clients do not retry either.
 const RETRY_AFTER: Duration = Duration::from_mins(1);

@@ -30,7 +30,6 @@ impl CertificateInfo {
     }
 
     /// Returns the length of the validity period.
-    #[doc(hidden)]
     pub fn lifetime(&self) -> Duration {
         self.ends.saturating_since(self.begins)
     }

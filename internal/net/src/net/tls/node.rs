@@ -175,7 +175,6 @@ impl NodeFiles {
     }
 
     /// The certificate files, each with the certificate in it that expires first.
-    #[doc(hidden)]
     pub fn earliest(&self) -> &[(&'static str, CertificateInfo)] {
         &self.earliest
     }
@@ -183,7 +182,6 @@ impl NodeFiles {
     /// Returns the entries of [`Self::ends`] with less than a sixth of their lifetime left at
     /// `now`. Expiry alarms consider only these certificates, because a fixed threshold alone would
     /// keep the alarm raised permanently for short-lived certificates.
-    #[doc(hidden)]
     pub fn overdue(&self, now: Timestamp) -> Vec<(&'static str, Timestamp)> {
         let all = self.earliest.iter();
         let overdue = all.filter(|(_, it)| it.ends.saturating_since(now) <= it.lifetime() / 6);
@@ -192,7 +190,6 @@ impl NodeFiles {
 
     /// Creates the TLS configuration for fetching the JWT issuer's keys from its JWKS URL. Performs
     /// blocking I/O.
-    #[doc(hidden)]
     pub fn issuer_client(&self) -> Result<Arc<ClientConfig>, String> {
         let roots = self.issuer_authorities.clone().map_or_else(system_authorities, Ok);
         let roots = roots.map_err(|why| format!("{ISSUER_CA} {why}"))?;
@@ -206,7 +203,6 @@ impl NodeFiles {
 
     /// True if peers with the same `ca.crt` would accept this node's certificate. The check ignores
     /// the certificate's validity period, revocations and the fitness of the CA.
-    #[doc(hidden)]
     pub fn trusts_itself(&self, now: Timestamp) -> bool {
         let CertificateInfo { begins, ends, .. } = self.identity.facts;
         let time = Duration::from_millis(now.min(ends).max(begins).as_millis());

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::report::{Progress, Reporter, without_keys};
 use crate::config::NodeSettings;
-use crate::prelude::*;
 use crate::server::cluster::Cluster;
 use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::Metrics;

@@ -15,7 +15,6 @@ use super::encrypted_paths;
 use crate::admin::Observer;
 use crate::backup::{is_copy, is_unfinished_copy};
 use crate::config::NodeSettings;
-use crate::prelude::*;
 use crate::proto::admin::{KeyUsage, NodeEncryption};
 use crate::server::cluster::{STAGING_DIRECTORIES, snapshots};
 use crate::tasks::spawn_blocking;

@@ -13,8 +13,8 @@ use super::super::summary::Omission;
 use super::prefixes::{PREFIXES_MAX, exact_prefixes};
 use super::{AccessPlan, MARKER_ROLE, PlannedUser, SourceAccess};
 use crate::access::{
-    ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, ChangeRecord, Document, DocumentPasswordsExt as _, Role,
-    User, UserChange, check_password_hash,
+    ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, ChangeRecord, Document, Role, User, UserChange,
+    check_password_hash,
 };
 use crate::proto::admin::GetAccessResponse;
 use crate::types::KEY_BYTES_MAX;

@@ -1,12 +1,11 @@
 //! The history of keys in backups and restore points.
 
 use super::*;
-use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryLimits, ShardLayout};
+use crate::cluster::{ClusterState, HistoryLimits, ShardLayout};
 use crate::command::{
     Attribution, AttributionFields, Change, Command, Commit, DetailedStep, KeyHistoryCommand,
     Outcome, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
 };
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::wait;
 use crate::state_machine::key_history::rows::VersionRow;

@@ -12,7 +12,6 @@ use super::Absence;
 use super::stages::{Resharding, Stage};
 use crate::cluster::ShardGroups;
 use crate::db::node::{Admission, PAUSE_MAX, pause_writes};
-use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::sim::{GrayFault, NodeIndex};
 

@@ -14,7 +14,6 @@ use crate::backup::key_group_rule;
 use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
 use crate::db::node::ReshardingPhase;
 use crate::error::{Error, Reason};
-use crate::prelude::*;
 use crate::proto::admin::admin_service_server::AdminService as _;
 use crate::proto::admin::maintenance_service_server::MaintenanceService as _;
 use crate::proto::admin::{CancelSplitRequest, SplitClusterRequest};

@@ -21,7 +21,6 @@ use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::operations::{Unary, UnaryVisitor, visit_unary};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::sim::{Shape, shape};
 
 /// Sends requests in their JSON form, as the user `ada`.

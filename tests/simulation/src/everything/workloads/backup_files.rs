@@ -8,7 +8,6 @@ use super::backups::CREATE_MAX;
 use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 
 pub(super) struct BackupFiles {
     pub(super) clients: u32,

@@ -19,7 +19,6 @@ use super::{Profile, Step, Workload, metadata};
 use crate::backup::LoadRow;
 use crate::backup::simulated::SimBackup;
 use crate::cluster::ShardLayout;
-use crate::prelude::*;
 use crate::proto::v1::{Item, item};
 use crate::shard::ChangeLogLimits;
 use crate::sim::Shape;

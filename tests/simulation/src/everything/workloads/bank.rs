@@ -8,7 +8,6 @@ use super::super::client::Client;
 use super::super::world::{Entry, Snapshot, World};
 use super::requests::{add, get, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::prelude::*;
 use crate::proto::v1::{Consistency, item, operation_result};
 
 const PREFIX: &str = "bank/";

@@ -8,7 +8,6 @@ use super::super::client::{Client, TIMEOUT};
 use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::db::node::check::Verdict;
-use crate::prelude::*;
 
 pub(super) struct ConsistencyChecks;
 

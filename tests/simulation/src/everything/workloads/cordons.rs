@@ -5,7 +5,6 @@ use super::super::Check;
 use super::super::client::Client;
 use super::{Profile, Step, Workload};
 use crate::cluster::NodeName;
-use crate::prelude::*;
 
 pub(super) struct Cordons {
     pub(super) clients: u32,

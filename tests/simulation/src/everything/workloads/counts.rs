@@ -4,7 +4,6 @@ use super::super::client::Client;
 use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 
 pub(super) struct Counts;
 

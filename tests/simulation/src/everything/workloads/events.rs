@@ -14,7 +14,6 @@ use crate::cluster::{Capability, VersionGate as _};
 use crate::db::node::Node;
 use crate::db::node::events::EventKind;
 use crate::error::{Error, Reason};
-use crate::prelude::*;
 use crate::proto::admin::maintenance_service_server::MaintenanceService as _;
 use crate::proto::admin::{ClusterEvent, ListEventsRequest};
 use crate::proto::v1::DeleteRangeRequest;

@@ -17,7 +17,6 @@ use super::requests::{batch, delete, keys, store, txn};
 use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
-use crate::prelude::*;
 use crate::proto::v1::{Consistency, DeleteRangeRequest};
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;

@@ -18,7 +18,6 @@ use crate::cluster::Capability;
 use crate::command::TtlSeconds;
 use crate::db::router::LeaseLimit;
 use crate::error::Reason;
-use crate::prelude::*;
 use crate::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, ListLeasesRequest, PutOperation, PutRequest,
     RenewLeasesRequest, RevokeLeaseRequest, TxnRequest,

@@ -14,7 +14,6 @@ use super::requests::{add, keys, txn};
 use super::{Profile, Step, Workload};
 use crate::cluster::Capability;
 use crate::error::{Error, Kind, Reason};
-use crate::prelude::*;
 use crate::proto::v1::{EnableHistoryRequest, KeyVersion, ReadAtRequest, key_version};
 
 const PATTERN: &str = "ledger/*/";

@@ -14,7 +14,6 @@ use super::super::world::Moment;
 use super::requests::{batch, keys};
 use super::{Profile, Step, Workload};
 use crate::command::{Change, Command};
-use crate::prelude::*;
 use crate::proto::v1::BatchPutRequest;
 use crate::types::{Key, RequestId, Value};
 

@@ -8,13 +8,10 @@ use std::collections::BTreeMap;
 
 use super::super::client::Client;
 use super::{Profile, Step, Workload};
-use crate::access::{
-    CertificateId, ChangeRecord, Document, DocumentCertificatesExt as _, Revocation,
-};
+use crate::access::{CertificateId, ChangeRecord, Document, Revocation};
 use crate::api::ClusterAdmin as _;
 use crate::cluster::Capability;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::util::time::Timestamp;
 
 /// The expiry of all certificates, in the year 2096.

@@ -19,17 +19,13 @@ use super::source_checks::{self, Verification};
 use super::survey::{self, Survey};
 use super::switch::Switch;
 use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
-use crate::cluster::{
-    Capability, ClusterState, ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, NodeName,
-    ShardGroups, VersionGate as _,
-};
+use crate::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _};
 use crate::command::{
     Change, Command, IndexCommand, KeyHistoryCommand, QuotaCommand, Reshard, Split,
 };
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 
 /// How often the coordinator polls the copiers in one election timeout.
 const POLLS_PER_TIMEOUT: u32 = 4;

@@ -17,7 +17,6 @@ use super::messages::ResumableCopy;
 use crate::command::{Change, Reshard};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::state_machine::key_history::rows::{HistoryRowKey, Timeline};
 use crate::state_machine::record::{DOCUMENT, REQUEST, StoredDocument};
 use crate::state_machine::resumption::read_checkpoint;

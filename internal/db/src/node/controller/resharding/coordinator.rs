@@ -18,7 +18,6 @@ use super::{Plan, resumption, rpc, until_state};
 use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::replica::Replica;
 
 /// Bounds on the backoff between two attempts, which doubles until the copy advances.

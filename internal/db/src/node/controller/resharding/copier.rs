@@ -28,7 +28,6 @@ use crate::command::{Change, Reshard, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::raft::replica::Replica;
 use crate::raft::state::changes::{TrackingGuard, written_index};

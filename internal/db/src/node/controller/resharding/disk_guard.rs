@@ -12,7 +12,6 @@ use super::{Plan, until_state};
 use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::copy_space::CopySpace;
 use crate::raft::types::GroupId;
 

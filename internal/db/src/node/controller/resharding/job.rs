@@ -17,7 +17,6 @@ use super::messages::{Assignment, CopyReport, Goal, ResumableCopy};
 use super::{Plan, copier, rpc, run_all, superseded, until_state};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Node, ShardRoute};
-use crate::prelude::*;
 use crate::raft::state::changes::TrackingBudget;
 use crate::raft::types::random_id;
 use crate::util::time::Timestamp;

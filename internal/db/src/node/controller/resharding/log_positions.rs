@@ -20,7 +20,6 @@ use crate::cluster::{
 };
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::state_machine::log_copy::position_before;
 

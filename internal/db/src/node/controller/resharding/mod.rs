@@ -71,7 +71,6 @@ use self::verification::witness::WitnessPermits;
 use crate::cluster::{ClusterState, ShardGroups, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 
 /// Maximum number of groups that one operation addresses concurrently.
 const FAN_OUT_MAX: usize = 128;
@@ -103,7 +102,6 @@ impl Node {
     /// # Errors
     ///
     /// FAILED_PRECONDITION if the layout has already switched or the cluster version is too old.
-    #[doc(hidden)]
     pub async fn cancel_split(&self) -> Result<bool> {
         self.meta().change(|state| state.cancel_split("an operator requested it")).await
     }

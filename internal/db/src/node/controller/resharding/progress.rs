@@ -14,7 +14,6 @@ use super::messages::{Request, Response};
 use super::stall::ReshardingStall;
 use super::{Resharder, rpc};
 use crate::node::Node;
-use crate::prelude::*;
 
 /// The phases of an attempt, in order. A failed switch returns to [`Self::CatchingUp`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -89,31 +88,30 @@ impl Resharder {
     }
 }
 
-#[easy_ext::ext(NodeReshardingExt)]
-pub impl Node {
+impl Node {
     /// Limits the bytes per second that this node scans for a resharding. Only the first call counts.
-    fn set_resharding_rate(&self, rate: NonZeroU64) {
+    pub fn set_resharding_rate(&self, rate: NonZeroU64) {
         self.resharder.rate.get_or_init(|| rate);
     }
 
     /// Returns the progress if this node is the coordinator.
-    fn coordinated_resharding(&self) -> Option<ReshardingProgress> {
+    pub fn coordinated_resharding(&self) -> Option<ReshardingProgress> {
         self.resharder.status.lock().as_ref().map(|status| status.progress.clone())
     }
 
     /// Returns the stall of the running resharding, as this node last sampled it.
-    fn resharding_stall(&self) -> Option<ReshardingStall> {
+    pub fn resharding_stall(&self) -> Option<ReshardingStall> {
         self.resharder.stall.lock().clone()
     }
 
     /// Returns the bytes that this node's copiers have sent since it started.
-    fn resharding_sent_bytes(&self) -> u64 {
+    pub fn resharding_sent_bytes(&self) -> u64 {
         self.resharder.sent_bytes.load(Ordering::Relaxed)
     }
 
     /// Queries the coordinator for the progress. Returns `None` if no resharding runs or no
     /// coordinator responds, and below cluster version 5 on all nodes but the coordinator.
-    async fn resharding_progress(&self) -> Option<ReshardingProgress> {
+    pub async fn resharding_progress(&self) -> Option<ReshardingProgress> {
         let state = self.meta.state().filter(|state| state.is_splitting())?;
         if let Some(progress) = self.coordinated_resharding() {
             return Some(progress);

@@ -15,7 +15,6 @@ use crate::command::{Change, Reshard, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::{Node, ShardRoute};
-use crate::prelude::*;
 
 /// A resumable copy moves away from a node that is disconnected for this many election timeouts.
 pub(super) const DISCONNECTED_TIMEOUTS: u32 = 2;

@@ -15,7 +15,6 @@ use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::node::controller::split_prediction::{ShardSize, SplitPrediction, SurveyEffort};
 use crate::node::peer_rpc::{Encoding, PeerRpc};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
 use crate::raft::types::GroupId;
@@ -148,13 +147,10 @@ impl Node {
             change_log_bytes,
         }
     }
-}
 
-#[easy_ext::ext(NodeSplitSpaceExt)]
-pub impl Node {
     /// Returns what each member needs for the resharding in `planned`, a state that is not committed
     /// yet, and the result of [`Self::check_split_space`] for those needs.
-    async fn disk_needs(
+    pub async fn disk_needs(
         &self,
         planned: &ClusterState,
         prediction: &SplitPrediction,
@@ -177,7 +173,7 @@ pub impl Node {
     ///
     /// FAILED_PRECONDITION if a node lacks space, does not respond, or still has the targets of a
     /// cancelled split whose ids would be reused. The errors of a survey.
-    async fn check_split_space(self: &Arc<Self>, planned: &ClusterState) -> Result<()> {
+    pub async fn check_split_space(self: &Arc<Self>, planned: &ClusterState) -> Result<()> {
         let reports = self.space_reports(planned).await;
         check_erased(planned, &reports)?;
 
@@ -197,7 +193,7 @@ pub impl Node {
     }
 
     /// Queries the space that remains for the tables of a copy.
-    fn space_for_copied_tables(&self) -> u64 {
+    pub fn space_for_copied_tables(&self) -> u64 {
         let disk = &self.settings.room;
         self.overhead(0).space_for_tables(disk.spare_bytes().saturating_sub(disk.copy_margin()))
     }

@@ -13,7 +13,6 @@ use super::{Plan, coordinator, survey, until_state};
 use crate::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _, list};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::state_machine::indexes::ShardIndex;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);

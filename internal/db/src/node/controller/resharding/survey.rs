@@ -18,7 +18,6 @@ use super::{Plan, rpc};
 use crate::cluster::{NodeName, ShardGroups};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::state_machine::indexes::ShardIndex;
 

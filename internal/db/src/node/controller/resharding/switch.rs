@@ -18,7 +18,6 @@ use super::progress::ReshardingPhase;
 use crate::cluster::{ClusterState, SwitchRecord, TransitionError};
 use crate::command::{Change, Reshard, Split};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::raft::replica::RETRY_PAUSE;
 use crate::types::Version;
 

@@ -15,7 +15,6 @@ use crate::cluster::ClusterState;
 use crate::command::Split;
 use crate::injected_bugs::{self, Bug};
 use crate::node::{Node, ShardRoute};
-use crate::prelude::*;
 
 /// How often the watchdog checks the sources in one election timeout.
 const CHECKS_PER_TIMEOUT: u32 = 2;

@@ -15,7 +15,6 @@ use super::{AdaptivePolicy, Recommendation, SplitCause, SplitProposal, may_grow}
 use crate::cluster::ClusterState;
 use crate::node::SplitPolicy;
 use crate::node::request_mix::RequestMix;
-use crate::prelude::*;
 
 /// Fewer requests in the load window say too little about the mix.
 const OBSERVED_REQUESTS_MIN: u64 = 1_000;

@@ -32,7 +32,6 @@ use crate::cluster::{
 };
 use crate::node::Node;
 use crate::node::request_mix::RequestMix;
-use crate::prelude::*;
 
 const SAMPLES_PER_WINDOW: u32 = 60;
 
@@ -173,17 +172,14 @@ impl Node {
     async fn poll_members(&self, state: &ClusterState) -> Reports {
         self.poll_workloads(state.members.keys().cloned().collect(), Poll::Report).await
     }
-}
 
-#[easy_ext::ext(NodeShardCountExt)]
-pub impl Node {
     /// Sets the source of the node's CPU load. Must be called at most once, before the tasks start.
-    fn set_cpu_meter(&self, meter: CpuMeter) {
+    pub fn set_cpu_meter(&self, meter: CpuMeter) {
         assert!(self.workload.cpu_meter.set(meter).is_ok(), "the CPU meter is already set");
     }
 
     /// Chooses the count of an operator's first split, unless the request or the settings have one.
-    async fn complete_split_request(&self, request: SplitRequest) -> SplitRequest {
+    pub async fn complete_split_request(&self, request: SplitRequest) -> SplitRequest {
         let is_open = |state: &ClusterState| request.shards.is_none() && state.awaits_split();
         let Some(state) = self.meta.state().filter(|state| is_open(state)) else { return request };
         let adaptive = self.split_policy().adaptive_in(&state);
@@ -205,7 +201,7 @@ pub impl Node {
 
     /// Polls all nodes, and returns a clearly better shard count if there is one. Returns `None` if a
     /// node does not respond, because the other nodes' requests are not representative.
-    async fn shard_recommendation(&self) -> Option<Recommendation> {
+    pub async fn shard_recommendation(&self) -> Option<Recommendation> {
         let state = self.meta.state()?;
         let adaptive = self.split_policy().adaptive_in(&state)?;
         if !state.has_version() || state.is_splitting() || state.is_etcd_mode() {
@@ -220,7 +216,7 @@ pub impl Node {
     }
 
     /// Explains why the member `name` holds no replica. `None` if it holds one or is being drained.
-    fn why_no_replica(&self, name: &NodeName) -> Option<String> {
+    pub fn why_no_replica(&self, name: &NodeName) -> Option<String> {
         let state = self.meta.state()?;
         let member = state.members.get(name).filter(|it| it.life == NodeLifecycle::Member)?;
         if state.numbered().any(|(id, _)| state.replica_on(id, name).is_some()) {

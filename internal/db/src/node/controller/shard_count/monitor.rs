@@ -13,7 +13,6 @@ use super::workload::{Poll, RECENT_SAMPLES, Reports};
 use super::{AdaptivePolicy, may_grow};
 use crate::cluster::{ClusterState, Epoch, NodeName};
 use crate::node::Node;
-use crate::prelude::*;
 
 #[derive(Default)]
 pub(in crate::node::controller) struct WorkloadMonitor {

@@ -20,7 +20,6 @@ use crate::node::Node;
 use crate::node::controller::resharding::space::footprint;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::node::request_mix::{RequestMix, RequestSampler};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
 

@@ -20,7 +20,6 @@ use crate::cluster::{
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
-use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::offload;
 use crate::raft::types::GroupId;
@@ -284,17 +283,14 @@ impl Node {
             Ok(())
         })
     }
-}
 
-#[easy_ext::ext(NodeSplitPredictionExt)]
-pub impl Node {
     /// Predicts the shard sizes after the split that `request` describes.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION if the split has begun or the layout is not allowed; OVERLOADED while
     /// another prediction runs; NOT_SERVING if no replica can be read.
-    async fn predict_split(self: &Arc<Self>, request: SplitRequest) -> Result<SplitPrediction> {
+    pub async fn predict_split(self: &Arc<Self>, request: SplitRequest) -> Result<SplitPrediction> {
         let rejected = |why: String| Error::new(Reason::FailedPrecondition, why);
         let state = self.meta.confirmed().await?;
         if state.is_splitting() {

@@ -10,7 +10,6 @@ use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::determinism::{apply_now, for_seeds};
 use super::*;
 use crate::command::{ChangeLogUpdate, TxnId, TxnStep, encode_proposal_with};
-use crate::prelude::*;
 use crate::raft::queued::disk_bytes;
 use crate::state_machine::apply_entry;
 

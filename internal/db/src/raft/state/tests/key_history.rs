@@ -11,7 +11,6 @@ use crate::command::{
     Update, encode_proposal_with,
 };
 use crate::injected_bugs::{self, Bug};
-use crate::prelude::*;
 use crate::state_machine::apply_entry;
 use crate::state_machine::disk_cost::may_rewrite;
 use crate::state_machine::key_history::rows::{

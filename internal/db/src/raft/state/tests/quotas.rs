@@ -4,7 +4,6 @@ use super::super::long_entries::LimitedReader;
 use super::updates::Shard;
 use super::*;
 use crate::command::QuotaCommand;
-use crate::prelude::*;
 use crate::state_machine::apply_entry;
 use crate::state_machine::quotas::testing::catalog;
 

@@ -37,7 +37,6 @@ use super::{Filter, MEMORY_WITHIN, MESSAGE_BYTES, Position};
 use crate::budget::Charge;
 use crate::command::etcd::{KeySpan, Revision};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::{RevisionBounds, Router};
 
 /// The first revision that can have events. Revision 1 is the empty store.

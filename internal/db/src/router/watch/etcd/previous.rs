@@ -17,7 +17,6 @@ use super::{EventBatch, NotifiedWatches, WatchId, WatchSet, WatchSetUpdate};
 use crate::budget::Charge;
 use crate::command::etcd::{EtcdError, EtcdResponse, Record, Revision};
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::router::typed_read::Read;
 use crate::router::{EtcdFailure, Freshness, Router};
 use crate::test_mode::is_unit_test;

@@ -9,7 +9,6 @@ use super::super::READ_WITHIN;
 use super::super::feed::ChangeList;
 use crate::command::etcd::Revision;
 use crate::error::{Error, Kind, Result};
-use crate::prelude::*;
 use crate::router::{EtcdFailure, EtcdResult, Freshness, RevisionBounds, Router};
 
 /// The pause before a failed catch-up read is retried.
@@ -68,16 +67,13 @@ impl Router {
             Err(EtcdFailure::Store(error)) => Err(error),
         }
     }
-}
 
-#[easy_ext::ext(RouterWatchEtcdReadsExt)]
-pub impl Router {
     /// Reads the revisions for a new watch or a progress request.
     ///
     /// The read is linearizable, because a follower acknowledges a forwarded write before applying
     /// it, and a client's watch must start after its own writes. Without a quorum any replica's
     /// revisions are used, because etcd also creates watches without a leader.
-    async fn etcd_watch_bounds(&self, deadline: Instant) -> EtcdResult<RevisionBounds> {
+    pub async fn etcd_watch_bounds(&self, deadline: Instant) -> EtcdResult<RevisionBounds> {
         let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
         let quorum_deadline = halfway.min(Instant::now() + QUORUM_WITHIN);
 

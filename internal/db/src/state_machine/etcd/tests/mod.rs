@@ -22,7 +22,6 @@ use crate::command::{
     ChangeLogUpdate, Command, CopiedRow, EntryRules, LeaseCommand, Split, TtlSeconds,
     decode_outcomes, decode_proposal, encode_outcomes, encode_proposal_with,
 };
-use crate::prelude::*;
 use crate::state_machine::record::{document_key, revised_row};
 use crate::state_machine::{
     ChangeLogBounds, EntryLimit, EventKind, ShardHeader, apply_entry, decode_events, read_changes,

@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use super::model::{State, deletion};
 use super::{Check, Client, World};
 use crate::command::etcd::{EtcdResponse, Record, Revision, etcd_key};
-use crate::prelude::*;
 use crate::proto::etcd::mvccpb::event::EventType;
 use crate::proto::etcd::mvccpb::{Event, KeyValue};
 use crate::raft::Replica;

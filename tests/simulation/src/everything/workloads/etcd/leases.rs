@@ -13,7 +13,6 @@ use super::{Client, Profile, Shared, Step, Workload};
 use crate::access::{Caller, Permission, allow};
 use crate::api::etcd::EtcdService;
 use crate::command::LeaseScope;
-use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcd::etcdserverpb::lease_server::{Lease as _, LeaseServer};
 use crate::proto::etcd::etcdserverpb::{

@@ -13,7 +13,6 @@ use crate::api::etcd_value;
 use crate::backup::Agent;
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::proto::etcd::mvccpb::KeyValue;
 use crate::shard::ChangeLogLimits;
 use crate::sim::{Shape, shape, simulate};

@@ -13,7 +13,6 @@ use super::model::{Documents, Membership, Search};
 use super::{PAGES_MAX, PREFIX, has_options};
 use crate::db::router::{Freshness, Order, PageLimits, Query, ScanReport, Selection};
 use crate::error::Result;
-use crate::prelude::*;
 use crate::proto::v1::Item;
 use crate::shard::Shard;
 use crate::storage::Direction;

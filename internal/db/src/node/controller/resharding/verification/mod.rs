@@ -35,7 +35,6 @@ use super::rpc::SILENCE_TIMEOUTS;
 use crate::cluster::{CheckOutcome, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Node, ShardRoute};
-use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::raft::state::changes::{TrackingGuard, written_index};
 use crate::raft::types::ReplicaId;

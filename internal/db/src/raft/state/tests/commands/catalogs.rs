@@ -7,9 +7,7 @@ use rand::RngExt as _;
 
 use super::{CommandKind, Generator, key};
 use crate::cluster::history_time::in_epoch;
-use crate::cluster::{
-    HistoryCatalog, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyPattern,
-};
+use crate::cluster::{HistoryCatalog, IndexCatalog, IndexDefinition, KeyPattern};
 use crate::command::{self, Backfill, KeyHistoryCommand, QuotaCommand, QuotaMark};
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::ShardIndex;
