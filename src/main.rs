@@ -1,8 +1,8 @@
 //! The entry point of the `kvstore` binary. The command line is implemented in `kvstore_internal_cli::cli`.
 
-mod build_stamp;
-
 use std::process::ExitCode;
+
+use kvstore_internal_monitoring::build_stamp::{self, BuildStamp};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -11,6 +11,15 @@ fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     static_libc::use_own_name_lookup();
     allocator::fit_to_available_memory();
+
+    build_stamp::set(BuildStamp {
+        time: env!("BUILD_TIME"),
+        branch: env!("BUILD_GIT_BRANCH"),
+        commit: env!("BUILD_GIT_COMMIT"),
+        commit_time: env!("BUILD_GIT_TIME"),
+        rustc: env!("BUILD_RUSTC"),
+        target: env!("BUILD_TARGET"),
+    });
     kvstore_internal_cli::cli::run()
 }
 

@@ -1,9 +1,6 @@
 //! `kvstore bench`: a YCSB-style load generator that can also compare the store's throughput with
 //! the maximum that its transport allows.
 //!
-//! This crate is internal to kvstore. Use it through the `kvstore` crate, whose command line
-//! calls it.
-//!
 //! * **Closed loop** (the default): a fixed number of operations is always in flight.
 //! * **Open loop** (`--rate`): operations are due at fixed times, regardless of the server's
 //!   speed. Latency is measured from the due time, which avoids coordinated omission

@@ -107,6 +107,3 @@ impl AdminApi {
 fn reject(error: Error) -> Status {
     status::to_tonic(&error)
 }
-
-#[cfg(test)]
-inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

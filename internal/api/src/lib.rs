@@ -286,6 +286,3 @@ impl Api {
         ))
     }
 }
-
-#[cfg(test)]
-inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

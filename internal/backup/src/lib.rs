@@ -174,6 +174,3 @@ impl From<Error> for BackupError {
         Self::Here(error)
     }
 }
-
-#[cfg(test)]
-inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

@@ -28,6 +28,3 @@ use kvstore_internal_db::{budget, raft, tasks};
 use kvstore_internal_net::{net, proto};
 use kvstore_internal_peers as peers;
 use kvstore_storage::util;
-
-#[cfg(test)]
-inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

@@ -4,13 +4,19 @@
 //! this crate is linked into the tests of a higher crate. The `simulation` feature is no substitute,
 //! because Cargo also enables it in the binary that the integration tests run.
 
-/// The marker that the unit tests of a higher crate register with `inventory::submit!`.
-pub struct UnitTests;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-inventory::collect!(UnitTests);
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
-/// True if this process runs unit tests. Without the `simulation` feature, the result is a constant.
+/// Marks this process as a unit test. The test harnesses call this before they create a replica.
+#[cfg(any(test, feature = "simulation"))]
+pub fn enable() {
+    IS_ENABLED.store(true, Ordering::Relaxed);
+}
+
+/// True in the unit tests of this crate, and in a process that has started a test harness. Constant
+/// in a release build.
 #[inline]
 pub fn is_unit_test() -> bool {
-    cfg!(test) || (cfg!(feature = "simulation") && inventory::iter::<UnitTests>().next().is_some())
+    cfg!(test) || (cfg!(feature = "simulation") && IS_ENABLED.load(Ordering::Relaxed))
 }

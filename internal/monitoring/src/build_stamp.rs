@@ -1,7 +1,9 @@
 //! The commit, time and toolchain of this build, for `--version`, metrics and `/actuator/info`.
 //!
-//! The stamp changes with every commit, so it is compiled into the small `kvstore` crate. That crate
-//! registers it at link time, which also covers programs that embed a server.
+//! The stamp changes with every commit, so it is compiled into the small `kvstore` crate. `main` passes
+//! it to [`set`].
+
+use std::sync::OnceLock;
 
 /// A value that is not available, as in a build outside git.
 pub const UNKNOWN: &str = "unknown";
@@ -16,11 +18,16 @@ pub struct BuildStamp {
     pub target: &'static str,
 }
 
-inventory::collect!(BuildStamp);
+static STAMP: OnceLock<BuildStamp> = OnceLock::new();
+
+/// Records the stamp of this binary.
+pub fn set(stamp: BuildStamp) {
+    assert!(STAMP.set(stamp).is_ok(), "a process has one build stamp");
+}
 
 /// Returns the stamp of the running program. Unit tests have none, so all their values are unknown.
 pub fn current() -> &'static BuildStamp {
-    inventory::iter::<BuildStamp>().next().unwrap_or(&BuildStamp {
+    STAMP.get().unwrap_or(&BuildStamp {
         time: UNKNOWN,
         branch: UNKNOWN,
         commit: UNKNOWN,

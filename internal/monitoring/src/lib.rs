@@ -20,6 +20,3 @@ use kvstore_internal_peers as peers;
 use kvstore_storage::{storage, util, wal};
 
 pub use self::components::Components;
-
-#[cfg(test)]
-inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

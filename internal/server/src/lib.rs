@@ -17,6 +17,3 @@ use kvstore_internal_monitoring as monitoring;
 use kvstore_internal_net::{net, proto};
 use kvstore_internal_peers as peers;
 use kvstore_storage::{storage, util, wal};
-
-#[cfg(test)]
-inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

@@ -173,6 +173,7 @@ pub fn simulate<T>(seed: u64, work: impl AsyncFnOnce() -> T) -> T {
 
 /// Not generic, so that the runtime is compiled once instead of once for each test.
 fn run_to_completion(seed: u64, work: LocalBoxFuture<'_, ()>) {
+    kvstore_internal_db::test_mode::enable();
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
 

@@ -339,9 +339,10 @@ async fn the_description_names_servers_tags_and_operations() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn embedded_server_reports_the_build_stamp() {
-    let node = TestNode::start().await;
-    let response = reqwest::get(node.url("/actuator/info")).await.expect("a response");
+async fn server_reports_the_build_stamp() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = crate::support::process::Program::start(directory.path(), &[]);
+    let response = reqwest::get(format!("{}/actuator/info", node.http)).await.expect("a response");
     let info: serde_json::Value = response.json().await.expect("JSON");
 
     assert_eq!(info["rust"]["target"], env!("BUILD_TARGET"));

@@ -21,5 +21,3 @@ use kvstore_internal_net::proto;
 use kvstore_internal_peers as peers;
 use kvstore_internal_simulator as sim;
 use kvstore_storage::{storage, util, wal};
-
-inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

@@ -60,6 +60,7 @@ impl TestReplica {
         clock: Arc<dyn Clock>,
         safety: Level,
     ) -> Self {
+        crate::test_mode::enable();
         let files = files.clone();
         let how = (Duration::from_secs(1), StartMode::StandaloneAsFounder);
         let open =
@@ -71,6 +72,7 @@ impl TestReplica {
     /// Opens a replica of group 0 whose only peer never responds. It cannot commit writes, and
     /// linearizable reads block.
     pub fn open_without_leader(environment: Arc<dyn Environment>, clock: Arc<dyn Clock>) -> Self {
+        crate::test_mode::enable();
         let files = Files::default();
         let open = move || {
             RUNTIME.block_on(async {
