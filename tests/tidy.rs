@@ -28,7 +28,7 @@ const SOURCES: [&str; 6] = [
 ];
 
 /// The sources of the crates that are one layer, which has the name of the crate's directory.
-const SINGLE_MODULE_CRATES: [&str; 17] = [
+const SINGLE_MODULE_CRATES: [&str; 16] = [
     "crates/bench/src",
     "crates/json/src",
     "internal/admin/src",
@@ -40,7 +40,6 @@ const SINGLE_MODULE_CRATES: [&str; 17] = [
     "internal/encryption/src",
     "internal/etcd-snapshot/src",
     "internal/histogram/src",
-    "internal/logging/src",
     "internal/monitoring/src",
     "internal/peers/src",
     "internal/simulator/src",
@@ -50,10 +49,9 @@ const SINGLE_MODULE_CRATES: [&str; 17] = [
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
 /// `lib.rs` is exempt.
-const RANKS: [(&str, u32); 42] = [
+const RANKS: [(&str, u32); 41] = [
     ("etcd-snapshot", 0),
     ("histogram", 0),
-    ("logging", 0),
     ("tasks", 0),
     ("test_mode", 0),
     ("util", 0),
@@ -199,10 +197,6 @@ fn convention_violations_are_detected() {
     );
     assert_eq!(broken("internal/api/src/http.rs", "//! API.\nlet s = TcpStream::connect(a);\n"), 1);
     assert_eq!(broken("internal/db/src/lost/mod.rs", "//! Not in the table.\n"), 1);
-    assert_eq!(
-        broken("internal/db/src/shard/mod.rs", "//! A shard.\ntracing::warn!(%error);\n"),
-        1
-    );
     assert_eq!(broken("internal/db/src/shard/mod.rs", "//! A shard.\nf(&RealFileSystem);\n"), 1);
     let storage = |text: &str| broken("crates/storage/src/wal/mod.rs", text);
     assert_eq!(storage("//! A log.\nuse crate::util::time::Clock;\n"), 0);
@@ -354,9 +348,6 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
         if !KNOW_GRPC.contains(&module) && code.contains("tonic::") {
             find(number, format!("{module} mentions tonic"));
         }
-        if file.starts_with("internal") && number <= tests_start && uses_default_log_target(code) {
-            find(number, "logs under an internal target; use the macros of `logging`".to_owned());
-        }
         if number <= tests_start && bypasses_encryption(file, code) {
             find(
                 number,
@@ -367,16 +358,6 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
             find(number, "opens a connection; only net does".to_owned());
         }
     }
-}
-
-/// True if a line calls a log macro of `tracing` whose first argument is not a target.
-fn uses_default_log_target(code: &str) -> bool {
-    ["error", "warn", "info", "debug"].iter().any(|level| {
-        let call = code.split_once(&format!("tracing::{level}!("));
-        call.is_some_and(|(_, arguments)| {
-            !arguments.is_empty() && !arguments.starts_with("target:")
-        })
-    })
 }
 
 /// Returns the modules that a line of code names after `crate::` or after the storage crate's name,

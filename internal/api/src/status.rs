@@ -62,7 +62,7 @@ fn public_message(error: &Error) -> Cow<'_, str> {
     match error.kind() {
         Kind::Corruption if error.is_caused_by(Cause::OnlyReplicaCorrupt) => error.message().into(),
         Kind::Corruption => {
-            logging::error!(%error, "corrupt data");
+            tracing::error!(%error, "corrupt data");
             format!(
                 "stored data is corrupt on this node; its log names the file{}",
                 trace_id_suffix()
@@ -70,7 +70,7 @@ fn public_message(error: &Error) -> Cow<'_, str> {
             .into()
         }
         Kind::Internal => {
-            logging::error!(%error, "internal error");
+            tracing::error!(%error, "internal error");
             format!("internal error; see the node's log for details{}", trace_id_suffix()).into()
         }
         _ => error.message().into(),

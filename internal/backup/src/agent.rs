@@ -307,7 +307,7 @@ impl Agent {
     pub async fn end(&self, run: Uuid, nodes: impl IntoIterator<Item = NodeName>) {
         let end = async |node: NodeName| {
             if let Err(error) = self.ask(&node, BackupRequest::End { run }).await {
-                logging::info!(%node, %error, "cannot notify a node that the backup has ended; the node's checkpoints will be removed when they expire");
+                tracing::info!(%node, %error, "cannot notify a node that the backup has ended; the node's checkpoints will be removed when they expire");
             }
         };
         // Deduplicate, because callers list a node once for each of its shards.
@@ -435,7 +435,7 @@ impl Agent {
         };
         if let Err(error) = blocking(remove) {
             // Only warn, because the node removes leftover checkpoints at its next start.
-            logging::warn!(directory = %directory.display(), %error, "backup checkpoints were not removed");
+            tracing::warn!(directory = %directory.display(), %error, "backup checkpoints were not removed");
         }
     }
 

@@ -90,7 +90,7 @@ impl Agent {
                 Ok(shards) => return Ok(ConsistentCut { run, cluster, consistent: true, shards }),
                 Err(error) if error.reason() == Reason::FailedPrecondition => return Err(error),
                 Err(error) => {
-                    logging::info!(%error, number, "attempt to take a consistent backup failed");
+                    tracing::info!(%error, number, "attempt to take a consistent backup failed");
                     self.end(run, self.members()).await;
                     run = new_run();
                     if number < TRIES {
@@ -98,7 +98,7 @@ impl Agent {
                     } else if shards.len() == 1 {
                         return Err(error);
                     } else {
-                        logging::warn!(%error, "cannot take a backup that is consistent across shards");
+                        tracing::warn!(%error, "cannot take a backup that is consistent across shards");
                     }
                 }
             }

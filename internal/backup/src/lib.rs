@@ -134,7 +134,7 @@ pub trait Progress: Send + Sync {
     /// Reports that the operation continues although it cannot provide one of its usual guarantees.
     /// Logs a warning by default.
     fn warn(&self, message: &str) {
-        logging::warn!("{message}");
+        tracing::warn!("{message}");
     }
 }
 

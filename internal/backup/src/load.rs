@@ -238,7 +238,7 @@ impl Agent {
         self.report_history_time(&shards).await?;
         self.step_all(&shards, &Split::Serve { attempt, last_version }).await?;
         if !give_up && self.request_ids_run().load(Ordering::Relaxed) != run {
-            logging::warn!(
+            tracing::warn!(
                 "the restore finished, but this node did not receive the backup's request ids, which it needs to detect retried writes; if the restore was run with an older kvstore CLI, a retried write from before the backup may be applied twice"
             );
         }

@@ -284,7 +284,7 @@ async fn prune_now(
         let expired: Vec<_> = names.clone().filter(|name| !kept.contains(name)).collect();
         // Log first, because a removal that fails may still have deleted some backups.
         for name in &expired {
-            logging::info!(name, "removing a backup that the retention policy does not keep");
+            tracing::info!(name, "removing a backup that the retention policy does not keep");
         }
 
         // A backup that the bucket's retention policy protects keeps its files.

@@ -105,7 +105,7 @@ impl Scheduler {
                 match stopping.run_until_cancelled(claim).await {
                     Some(Ok(Some(job))) => Some(job),
                     Some(Err(error)) => {
-                        logging::debug!(%error, "cannot claim the backup job");
+                        tracing::debug!(%error, "cannot claim the backup job");
                         continue;
                     }
                     _ => continue,
@@ -161,7 +161,7 @@ impl Scheduler {
             if since.elapsed() < TAKE_OVER_AFTER {
                 return Ok(None);
             }
-            logging::warn!(node = %job.node, "taking over the backup of an unreachable or degraded node");
+            tracing::warn!(node = %job.node, "taking over the backup of an unreachable or degraded node");
         }
 
         meta.change(|state| Ok(state.claim_backup(job, name))).await
@@ -208,11 +208,11 @@ impl Scheduler {
         if prunes && let Err(BackupError::Here(error)) = &created {
             match self.free_space(&target, error).await {
                 Ok(true) => {
-                    logging::warn!(%error, "retrying the scheduled backup after pruning its target");
+                    tracing::warn!(%error, "retrying the scheduled backup after pruning its target");
                     created = Box::pin(self.create(&target, trigger, SystemClock.now())).await;
                 }
                 Ok(false) => {}
-                Err(error) => logging::warn!(%error, "cannot prune after a failed backup"),
+                Err(error) => tracing::warn!(%error, "cannot prune after a failed backup"),
             }
         }
         let added_bytes = created?;
@@ -266,7 +266,7 @@ impl Scheduler {
         let source = Source::Node { agent, engine: &self.engine, trigger, anchor };
         let added =
             create_from(&source, target, None, Consistency::Required, agent.progress()).await?;
-        logging::info!(
+        tracing::info!(
             name = added.name,
             keys = added.contents.keys(),
             new_bytes = added.new_bytes,
@@ -328,7 +328,7 @@ impl Scheduler {
         };
 
         on_thread("backup", work).await.unwrap_or_else(|error| {
-            logging::warn!(%error, "cannot remove unreferenced backup files; the next scheduled backup will retry");
+            tracing::warn!(%error, "cannot remove unreferenced backup files; the next scheduled backup will retry");
             false
         })
     }
@@ -385,7 +385,7 @@ async fn superseded(node: &Node, job: Option<&BackupJob>) {
 async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
     let AttemptOutcome { made, error, .. } = outcome;
     if let Some(error) = &error {
-        logging::error!("the {} backup failed: {error}", kind(is_scheduled(job)));
+        tracing::error!("the {} backup failed: {error}", kind(is_scheduled(job)));
     }
     let now_ms = SystemClock.now().as_millis();
     let end = |state: &mut ClusterState| {
@@ -396,7 +396,7 @@ async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
         Ok(())
     };
     let Err(failure) = node.meta().change(end).await else { return };
-    logging::warn!(error = %failure, "cannot record the backup result in the cluster state");
+    tracing::warn!(error = %failure, "cannot record the backup result in the cluster state");
     while job.is_some() && node.meta().change(end).await.is_err() {
         sleep(POLL_INTERVAL).await;
     }

@@ -68,7 +68,7 @@ impl Agent {
         for (node, response) in members.into_iter().zip(responses) {
             match response {
                 Ok(reports) => survey.reports.push((node, reports)),
-                Err(error) => logging::debug!(%node, %error, "a node did not report its replicas"),
+                Err(error) => tracing::debug!(%node, %error, "a node did not report its replicas"),
             }
         }
         Ok(survey)

@@ -109,7 +109,7 @@ impl Agent {
             nodes.retain(|node| node == local.name() || !local.meta().route().avoids(node));
         }
         for node in self.members().iter().filter(|node| !nodes.contains(node)) {
-            logging::warn!(%node, "cannot check a node's backup target, because the node is down or degraded, or the cluster is not upgraded");
+            tracing::warn!(%node, "cannot check a node's backup target, because the node is down or degraded, or the cluster is not upgraded");
         }
         self.probe_at(local.name(), id, ProbeStep::Mark).await?;
         let checks =

@@ -254,7 +254,7 @@ where
         tokio::select! {
             ended = &mut connection => {
                 if let Err(error) = &ended {
-                    logging::debug!(%error, "a connection failed");
+                    tracing::debug!(%error, "a connection failed");
                 }
                 let in_time = ended.err().is_none_or(|error| !timed_out(&*error));
                 return if stage != Stage::Leaving || in_time { End::Closed } else { End::GivenUp };
@@ -294,7 +294,7 @@ where
             }
             () = &mut check => {
                 if backlog.check(state.sent.load(Ordering::Relaxed)) {
-                    logging::debug!("closing a connection with unread responses to free memory");
+                    tracing::debug!("closing a connection with unread responses to free memory");
                     return End::Closed;
                 }
                 check.as_mut().reset(Instant::now() + backlog::CHECK_INTERVAL);

@@ -123,7 +123,7 @@ impl Listener {
             let unfinished = shared.in_flight.take_unfinished();
             if unfinished > 0 {
                 let after = connection::DRAIN_TIMEOUT;
-                logging::info!(
+                tracing::info!(
                     "{unfinished} requests or connections did not end within {after:?} of the stop request and were closed"
                 );
             }
@@ -148,7 +148,7 @@ async fn work<M, S>(
         let stream = match TcpStream::from_std(stream) {
             Ok(stream) => stream,
             Err(error) => {
-                logging::warn!(%error, "a connection could not be served");
+                tracing::warn!(%error, "a connection could not be served");
                 continue;
             }
         };
@@ -240,10 +240,10 @@ async fn accept(
     let full = Episode::new(RECOVERY_LOG_DELAY);
     loop {
         if let Some(EpisodeSummary { times, .. }) = failing.unmet() {
-            logging::info!(failures = times, "connections are accepted again");
+            tracing::info!(failures = times, "connections are accepted again");
         }
         if let Some(EpisodeSummary { times, .. }) = full.unmet() {
-            logging::info!(
+            tracing::info!(
                 closed = times,
                 "the connection count is below kvstore.http2.connections-max again"
             );
@@ -258,7 +258,7 @@ async fn accept(
             Err(error) if is_of_one_connection(&error) => continue,
             Err(error) => {
                 if failing.met() {
-                    logging::warn!(%error, "connections cannot be accepted; retrying");
+                    tracing::warn!(%error, "connections cannot be accepted; retrying");
                 }
                 sleep(ACCEPT_RETRY).await;
                 continue;
@@ -270,7 +270,7 @@ async fn accept(
             Slot::Client(charge)
         } else {
             if full.met() {
-                logging::warn!(%peer, open = shared.connections.used(), "reached kvstore.http2.connections-max, or this address's share of it; further connections are closed immediately");
+                tracing::warn!(%peer, open = shared.connections.used(), "reached kvstore.http2.connections-max, or this address's share of it; further connections are closed immediately");
             }
             let Ok(permit) = Arc::clone(spare).try_acquire_owned() else { continue };
             Slot::Spare(permit)
@@ -284,7 +284,7 @@ async fn accept(
                     .send(AcceptedConnection { stream, peer, slot })
                     .await;
             }
-            Err(error) => logging::debug!(%peer, %error, "connection closed during setup"),
+            Err(error) => tracing::debug!(%peer, %error, "connection closed during setup"),
         }
     }
 }

@@ -49,7 +49,7 @@ impl PeerStreamAcceptor {
             };
             match adopt(socket) {
                 Ok(()) => serve_direct_from(service, Box::new(stream), secured, source).await,
-                Err(error) => logging::warn!(%error, "a connection could not be served"),
+                Err(error) => tracing::warn!(%error, "a connection could not be served"),
             }
         });
         // The panic hook has already reported any panic.

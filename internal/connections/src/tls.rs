@@ -313,11 +313,11 @@ impl Tls {
         match greeted {
             Ok(Ok(arrived)) => arrived,
             Ok(Err(error)) => {
-                logging::debug!(%address, %error, "connection failed during setup");
+                tracing::debug!(%address, %error, "connection failed during setup");
                 None
             }
             Err(_) => {
-                logging::debug!(%address, "timed out waiting for the first byte or the TLS handshake");
+                tracing::debug!(%address, "timed out waiting for the first byte or the TLS handshake");
                 None
             }
         }
@@ -442,7 +442,7 @@ impl Tls {
         let mut hangup = match signal(SignalKind::hangup()) {
             Ok(hangup) => hangup,
             Err(error) => {
-                logging::error!(%error, "cannot handle SIGHUP; certificates will not be reloaded");
+                tracing::error!(%error, "cannot handle SIGHUP; certificates will not be reloaded");
                 return;
             }
         };
@@ -483,12 +483,12 @@ impl Tls {
             match read.and_then(|files| self.take(&files, now, &watched).map(|()| files)) {
                 Ok(files) => {
                     if files != watched.used {
-                        logging::info!(
+                        tracing::info!(
                             "new connections use the new files in {}",
                             self.directory.display()
                         );
                     } else if watched.is_reported {
-                        logging::info!(
+                        tracing::info!(
                             "the files in {} are valid again and match the security files in use",
                             self.directory.display()
                         );
@@ -502,7 +502,7 @@ impl Tls {
                 }
                 Err(unfit) if watched.unfit.as_ref() == Some(&unfit) => {
                     if !watched.is_reported {
-                        logging::error!("{unfit}; the node keeps using the previous files");
+                        tracing::error!("{unfit}; the node keeps using the previous files");
                         watched.is_reported = true;
                         self.gauges.reload_failed.set(1);
                     }
@@ -583,9 +583,9 @@ impl Tls {
             let path = path.display();
             let left = notice.time_left(now);
             match notice.urgency {
-                Urgency::Warning => logging::warn!("{path} expires in {left}; see `kvstore cert`"),
-                Urgency::Error => logging::error!("{path} expires in {left}; see `kvstore cert`"),
-                Urgency::Expired => logging::error!(
+                Urgency::Warning => tracing::warn!("{path} expires in {left}; see `kvstore cert`"),
+                Urgency::Error => tracing::error!("{path} expires in {left}; see `kvstore cert`"),
+                Urgency::Expired => tracing::error!(
                     "{path} has expired, so clients reject this node; see `kvstore cert`"
                 ),
             }
@@ -602,7 +602,7 @@ impl Tls {
         let lists = Trust::of(&files).mismatched_lists();
         defects.extend(lists.into_iter().map(|mismatch| format!("{mismatch}, and still applies")));
         for defect in defects.iter().filter(|defect| !watched.logged_defects.contains(defect)) {
-            logging::warn!("{}: {defect}", self.directory.display());
+            tracing::warn!("{}: {defect}", self.directory.display());
         }
         watched.logged_defects = defects;
     }
@@ -612,7 +612,7 @@ impl Tls {
         for name in [KEY, SECRET, ISSUER_TOKEN] {
             let path = self.directory.join(name);
             if is_open(&path) {
-                logging::warn!("every user of this machine can read {}", path.display());
+                tracing::warn!("every user of this machine can read {}", path.display());
             }
         }
     }

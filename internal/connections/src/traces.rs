@@ -134,7 +134,7 @@ impl Collector {
                         self.dropped.inc_by(rejected.min(count));
                         if let Some(EpisodeSummary { lasted, .. }) = self.away.unmet() {
                             let endpoint = self.transport.describe();
-                            logging::info!(
+                            tracing::info!(
                                 ?lasted,
                                 "the collector at {endpoint} accepts traces again"
                             );
@@ -162,7 +162,7 @@ impl Collector {
         self.dropped.inc_by(count);
         if self.away.met() {
             let endpoint = self.transport.describe();
-            logging::warn!(
+            tracing::warn!(
                 "the collector at {endpoint} does not accept traces, so they are dropped: {why}"
             );
         }
@@ -191,7 +191,7 @@ impl Collector {
                         let _ = self.rejecting.unmet();
                     } else if self.rejecting.met() {
                         let endpoint = self.transport.describe();
-                        logging::warn!(rejected, "the collector at {endpoint} reports: {why:.200}");
+                        tracing::warn!(rejected, "the collector at {endpoint} reports: {why:.200}");
                     }
                     return Ok(u64::try_from(rejected).unwrap_or(0));
                 }

@@ -73,10 +73,10 @@ pub async fn form(local: &LocalPeer) -> Result<ClusterIdentity, PeerRejection> {
         let waits = waits_for(&round);
         if let Some(veto) = veto {
             if local.note_waiting(Some(veto.clone())) {
-                logging::error!("{veto}");
+                tracing::error!("{veto}");
             }
         } else if waits != told {
-            logging::info!("the cluster is not formed yet: {waits}");
+            tracing::info!("the cluster is not formed yet: {waits}");
             told = waits;
         }
 

@@ -113,7 +113,7 @@ async fn probe(detector: Weak<CrashDetector>, node: NodeName, address: SocketAdd
     let Some(detector) = detector.upgrade() else { return };
     let peers = detector.peers.lock();
     if peers.get(&node).is_some_and(|peer| peer.streams == 0) {
-        logging::debug!(%node, %address, "the peer closed its connections and refuses new ones");
+        tracing::debug!(%node, %address, "the peer closed its connections and refuses new ones");
         detector.hints.report(&node);
     }
 }

@@ -93,7 +93,7 @@ pub async fn join(
                 Err(DialError::Refused(refusal)) if is_wiped(&refusal) => {
                     returns = true;
                     if local.note_waiting(Some(refusal.message.clone())) {
-                        logging::warn!("waiting to rejoin under this node's old id: {refusal}");
+                        tracing::warn!("waiting to rejoin under this node's old id: {refusal}");
                     }
                     // Skip the remaining nodes, because they would give the same response.
                     waits.clear();
@@ -105,9 +105,9 @@ pub async fn join(
         let waits = waits.join("; ");
         if waits != told && !waits.is_empty() {
             if matches!(local.standing(), MembershipState::Formed(_)) {
-                logging::info!("could not announce this node's address to any member yet: {waits}");
+                tracing::info!("could not announce this node's address to any member yet: {waits}");
             } else {
-                logging::info!("this node has not joined the cluster yet: {waits}");
+                tracing::info!("this node has not joined the cluster yet: {waits}");
             }
             told = waits;
         }

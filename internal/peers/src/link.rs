@@ -545,7 +545,7 @@ async fn run(shared: Arc<Shared>) {
                 misses = 0;
                 shared.local.answered(&shared.node, &endpoint);
                 if last.take().is_some() {
-                    logging::info!(node = %shared.node, lane = ?shared.lane, "reconnected to peer");
+                    tracing::info!(node = %shared.node, lane = ?shared.lane, "reconnected to peer");
                 }
                 match serve(&shared, &endpoint, replies).await {
                     StreamEnd::Drained => continue,
@@ -570,7 +570,7 @@ async fn run(shared: Arc<Shared>) {
         let why = format!("node {} at {endpoint}: {why}", shared.node);
         // Log only the first failure, until the node is reachable again.
         if last.is_none() {
-            logging::warn!(lane = ?shared.lane, "no connection to {why}");
+            tracing::warn!(lane = ?shared.lane, "no connection to {why}");
             last = Some(());
         }
         misses += 1;

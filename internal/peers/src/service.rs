@@ -295,9 +295,9 @@ impl Inner {
             return;
         }
         if matches!(refusal.reason, Reason::NotReady | Reason::Busy) {
-            logging::debug!("rejected a peer node: {refusal}");
+            tracing::debug!("rejected a peer node: {refusal}");
         } else {
-            logging::warn!("rejected a peer node: {refusal}");
+            tracing::warn!("rejected a peer node: {refusal}");
         }
     }
 }

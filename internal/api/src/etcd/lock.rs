@@ -156,7 +156,7 @@ impl Withdrawal {
                 && let Err(error) =
                     router.etcd_txn(txn, LeaseUser::Any, Freshness::Linearizable, deadline).await
             {
-                logging::warn!(
+                tracing::warn!(
                     ?error,
                     "cannot delete the key of an abandoned lock or campaign; it remains until its lease ends"
                 );

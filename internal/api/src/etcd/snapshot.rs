@@ -139,7 +139,7 @@ impl EtcdService {
         }
 
         let file = offload(move || writer.finish(revision.cast_signed(), auth)).await?;
-        logging::info!(revision, bytes = file.remaining_bytes(), "built an etcd snapshot");
+        tracing::info!(revision, bytes = file.remaining_bytes(), "built an etcd snapshot");
         Ok(BuiltSnapshot { file, revision, permit })
     }
 
@@ -246,7 +246,7 @@ async fn offload<T: Send + 'static>(
 
 fn io_status(error: io::Error) -> Status {
     let message = format!("cannot create the snapshot: {error}");
-    logging::warn!(%error, "cannot create an etcd snapshot");
+    tracing::warn!(%error, "cannot create an etcd snapshot");
     match error.kind() {
         io::ErrorKind::StorageFull => Status::resource_exhausted(message),
         _ => Status::internal(message),

@@ -224,7 +224,7 @@ impl Api {
             Box::pin(is_supported.inspect_ok(|is_supported| {
                 static WARNING: Once = Once::new();
                 if !is_supported {
-                    WARNING.call_once(|| logging::warn!(
+                    WARNING.call_once(|| tracing::warn!(
                         "batches are atomic only within each shard at cluster version 1; run `kvstore cluster upgrade`"
                     ));
                 }

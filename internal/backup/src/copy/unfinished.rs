@@ -61,9 +61,9 @@ pub fn remove_unfinished_copies(directory: &Path) {
 
         let shown = path.display();
         match lock(&path).and_then(|_lock| fs::remove_dir_all(&path)) {
-            Ok(()) => logging::info!("removed {shown}, which an interrupted node copy had left"),
+            Ok(()) => tracing::info!("removed {shown}, which an interrupted node copy had left"),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => logging::warn!(%error, "cannot remove the unfinished node copy {shown}"),
+            Err(error) => tracing::warn!(%error, "cannot remove the unfinished node copy {shown}"),
         }
     }
 }

@@ -130,7 +130,7 @@ impl Archiver {
             if self.agent.led_settings().is_none() {
                 continue;
             }
-            logging::info!("this node starts writing restore points");
+            tracing::info!("this node starts writing restore points");
             let covered_at = Instant::now();
             *progress.lock() = Some(ArchiverProgress {
                 covered_at,
@@ -152,10 +152,10 @@ impl Archiver {
                 Ok(())
             };
             if let Err(error) = on_thread("archiver", work).await {
-                logging::error!(%error, "continuous backup has stopped, and will restart");
+                tracing::error!(%error, "continuous backup has stopped, and will restart");
             }
             *progress.lock() = None;
-            logging::info!("this node stops writing restore points");
+            tracing::info!("this node stops writing restore points");
         }
     }
 
@@ -189,7 +189,7 @@ impl Archiver {
             } else if result.is_ok_and(|writer| writer.needs_base())
                 && let Err(error) = self.request_base(&mut backoff).await
             {
-                logging::debug!(%error, "cannot request a backup for the restore points");
+                tracing::debug!(%error, "cannot request a backup for the restore points");
             }
         }
     }
@@ -238,7 +238,7 @@ impl Archiver {
             )),
             Err(error) => {
                 if !was_failing {
-                    logging::warn!(%error, "cannot write a restore point; will retry");
+                    tracing::warn!(%error, "cannot write a restore point; will retry");
                 }
                 Some(error.message().to_owned())
             }
@@ -281,7 +281,7 @@ impl Archiver {
                 Ok(())
             };
             if let Err(error) = node.meta().change(publish).await {
-                logging::debug!(%error, "cannot publish the status of continuous backup");
+                tracing::debug!(%error, "cannot publish the status of continuous backup");
             }
         }
     }

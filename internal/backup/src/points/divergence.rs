@@ -148,7 +148,7 @@ impl DivergenceDetector {
             for (writer, history) in writers.into_iter().zip(histories) {
                 writer.set_history(&self.target, self.cluster, history).await?;
             }
-            logging::warn!(
+            tracing::warn!(
                 "the backup target has restore points with other data, by {}; to restore this cluster's data, use --history {}",
                 foreign.origin(),
                 histories[0]

@@ -43,7 +43,7 @@ impl Agent {
                     Err(error) if error.reason() == Reason::FailedPrecondition => {
                         return Err("the archiving node runs an older release");
                     }
-                    Err(error) => logging::debug!(%error, "will request the final point again"),
+                    Err(error) => tracing::debug!(%error, "will request the final point again"),
                 }
             }
             sleep(POLL_INTERVAL).await;
@@ -90,11 +90,11 @@ impl Agent {
         };
 
         if let Err(cause) = result {
-            logging::warn!(
+            tracing::warn!(
                 "cannot write a final restore point, because {cause}; any writes since the last point are not archived yet"
             );
         } else {
-            logging::info!("all writes before the shutdown are in a restore point");
+            tracing::info!("all writes before the shutdown are in a restore point");
         }
     }
 }

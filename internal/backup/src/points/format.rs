@@ -352,7 +352,7 @@ pub(super) fn is_unusable(error: &Error) -> bool {
 pub(super) fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if is_unusable(&error) => {
-            logging::warn!(%error, "continuous backup ignores a file that it cannot use");
+            tracing::warn!(%error, "continuous backup ignores a file that it cannot use");
             Ok(None)
         }
         result => result.map(Some),

@@ -299,7 +299,7 @@ impl PointWriter {
                 }
                 return Ok(Some((base, depth)));
             }
-            logging::debug!(?base, head = ?head.name, "a backup cannot be the base of this branch");
+            tracing::debug!(?base, head = ?head.name, "a backup cannot be the base of this branch");
             self.rejected = Some(base);
         }
 
@@ -374,7 +374,7 @@ impl PointWriter {
             }
         };
 
-        logging::warn!(
+        tracing::warn!(
             "continuous backup has a gap until the next backup completes, because {cause}"
         );
         Ok(PointManifest { gap_cause: Some(cause), ..first })

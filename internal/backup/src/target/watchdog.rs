@@ -109,7 +109,7 @@ impl Watchdog {
         for retry in 1..=RETRIES_MAX {
             // Omit the query, because it may contain credentials.
             let path = request.uri().path();
-            logging::warn!(path, retry, "retrying a stalled request to the backup target");
+            tracing::warn!(path, retry, "retrying a stalled request to the backup target");
 
             // A failed retry is ignored, because the first attempt may still succeed.
             let limit = if retry == RETRIES_MAX { final_timeout } else { STALL_TIMEOUT };

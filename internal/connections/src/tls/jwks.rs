@@ -165,7 +165,7 @@ impl KeyFetcher {
         let url = &self.url.uri;
         let Err(why) = fetched else {
             if had_failed {
-                logging::info!("the JWT issuer's keys can be fetched from {url} again");
+                tracing::info!("the JWT issuer's keys can be fetched from {url} again");
             }
             return;
         };
@@ -179,9 +179,9 @@ impl KeyFetcher {
         let failure = format!("cannot fetch the JWT issuer's keys from {url}: {why}");
         if self.current.is_some() {
             let hours = STALE_MAX.as_secs() / 3_600;
-            logging::warn!("{failure}; the previous keys stay in use for at most {hours} hours");
+            tracing::warn!("{failure}; the previous keys stay in use for at most {hours} hours");
         } else {
-            logging::error!("{failure}; JWTs are rejected until a fetch succeeds");
+            tracing::error!("{failure}; JWTs are rejected until a fetch succeeds");
         }
     }
 
@@ -195,9 +195,9 @@ impl KeyFetcher {
             let keys = keys.map_err(|why| format!("the response {why}"))?;
             let url = &self.url.uri;
             if keys.is_empty() {
-                logging::warn!("{url} has no supported signing key, so all JWTs are rejected");
+                tracing::warn!("{url} has no supported signing key, so all JWTs are rejected");
             } else {
-                logging::info!("fetched the JWT issuer's keys from {url}");
+                tracing::info!("fetched the JWT issuer's keys from {url}");
             }
             self.access.trust_issuer(keys);
         }

@@ -53,7 +53,7 @@ impl KeySource {
                 return Err(why.to_owned());
             }
             (Self::Url(..), Some(_)) => {
-                logging::warn!(
+                tracing::warn!(
                     "{ISSUER_KEYS} is not used, because kvstore.security.jwt.jwks-url is set"
                 );
             }
@@ -67,7 +67,7 @@ impl KeySource {
         // Errors cannot occur here, because the files are validated before they are used.
         let Ok(Some(keys)) = self.read(files) else { return };
         if keys.is_empty() {
-            logging::warn!("{ISSUER_KEYS} has no supported signing key, so all JWTs are rejected");
+            tracing::warn!("{ISSUER_KEYS} has no supported signing key, so all JWTs are rejected");
         }
         access.trust_issuer(keys);
     }

@@ -24,7 +24,7 @@ pub(super) struct RejectionLog {
 impl RejectionLog {
     pub(super) fn record(&self, address: SocketAddr, error: &io::Error, verifier: &ClientVerifier) {
         let Some(cause) = error.get_ref() else {
-            return logging::debug!(%address, %error, "connection closed during the TLS handshake");
+            return tracing::debug!(%address, %error, "connection closed during the TLS handshake");
         };
         let why = match verifier.result() {
             Some(Err(rejection)) => rejection.to_string(),
@@ -33,12 +33,12 @@ impl RejectionLog {
 
         if let Some(certificate) = verifier.certificate().map(describe_certificate) {
             if let Some(suppressed) = self.certificates.admit(format!("{certificate}{why}")) {
-                logging::warn!(%address, %certificate, %error, suppressed, "rejected a client certificate: {why}");
+                tracing::warn!(%address, %certificate, %error, suppressed, "rejected a client certificate: {why}");
             }
         } else if cause.is::<rustls::Error>()
             && let Some(suppressed) = self.others.admit(why)
         {
-            logging::info!(%address, %error, suppressed, "TLS handshake failed");
+            tracing::info!(%address, %error, suppressed, "TLS handshake failed");
         }
     }
 }

@@ -75,7 +75,7 @@ impl SavedState {
         if let Err(error) = &written
             && !self.has_warned
         {
-            logging::warn!(%error, "cannot write {FILE}; a restart without ca.crl would lose recent revocations");
+            tracing::warn!(%error, "cannot write {FILE}; a restart without ca.crl would lose recent revocations");
         }
         self.has_warned = written.is_err();
         self.content = written.ok().map(|()| bytes);

@@ -216,10 +216,10 @@ impl Health {
         match why {
             Some(why) if changed && by_itself => {
                 self.logged_not_ready.store(true, Ordering::Release);
-                logging::warn!("not ready: {why}");
+                tracing::warn!("not ready: {why}");
             }
             None if changed && self.logged_not_ready.swap(false, Ordering::AcqRel) => {
-                logging::info!("ready again");
+                tracing::info!("ready again");
             }
             _ => {}
         }

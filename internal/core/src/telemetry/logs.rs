@@ -57,12 +57,27 @@ const MEMBERSHIP_TARGET: &str = "openraft::raft::api::management";
 /// The audit logger. It cannot be disabled through log levels.
 const AUDIT: &str = "audit";
 
-/// Targets that inherit the level of `kvstore::raft`, unless they have their own level.
-const WITH_RAFT: [&str; 2] = ["kvstore::node", "kvstore_peers"];
+/// The documented name of the Raft logger.
+const RAFT_LOGGER: &str = "kvstore::raft";
 
-/// Maps configurable logger names to the `tracing` targets of modules that live in other crates.
-const MOVED_TARGETS: [(&str, &str); 2] =
-    [("kvstore::peers", "kvstore_peers"), ("kvstore::telemetry", "kvstore_core::telemetry")];
+/// Targets that inherit the level of [`RAFT_LOGGER`], unless they have their own level.
+const WITH_RAFT: [&str; 2] = ["kvstore_internal_db::node", "kvstore_internal_peers"];
+
+/// The `tracing` target of each logger `kvstore.NAME`. Users' logger names stay the same when a module
+/// moves to another crate.
+const LOGGERS: [(&str, &str); 11] = [
+    ("api", "kvstore_internal_api"),
+    ("backup", "kvstore_internal_backup"),
+    ("cli", "kvstore_internal_cli"),
+    ("node", "kvstore_internal_db::node"),
+    ("peers", "kvstore_internal_peers"),
+    ("raft", "kvstore_internal_db::raft"),
+    ("router", "kvstore_internal_db::router"),
+    ("server", "kvstore_internal_server::server"),
+    ("shard", "kvstore_internal_db::shard"),
+    ("state_machine", "kvstore_internal_db::state_machine"),
+    ("telemetry", "kvstore_internal_core::telemetry"),
+];
 
 /// Logging options: levels, format and destinations.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -175,7 +190,7 @@ where
     };
     if let Some(error) = default_file_error {
         tracing::dispatcher::with_default(&dispatch, || {
-            logging::info!(
+            tracing::info!(
                 "logging to standard output only; set logging.file.name to choose a file: {error}"
             );
         });
@@ -193,8 +208,10 @@ fn queued<W: io::Write + Send + 'static>(writer: W, thread: &str) -> (NonBlockin
 
 /// Returns the `tracing` target that a configured logger name selects.
 fn target_of(name: &str) -> String {
-    let moved = |(old, new): &(&str, &str)| Some(format!("{new}{}", name.strip_prefix(old)?));
-    MOVED_TARGETS.iter().find_map(moved).unwrap_or_else(|| name.to_owned())
+    let mapped = |(logger, target): &(&str, &str)| {
+        Some(format!("{target}{}", name.strip_prefix("kvstore::")?.strip_prefix(logger)?))
+    };
+    LOGGERS.iter().find_map(mapped).unwrap_or_else(|| name.to_owned())
 }
 
 fn subscriber<M>(
@@ -214,7 +231,7 @@ where
         filter = filter.with_targets(SHUTDOWN_TARGETS.map(|target| (target, LevelFilter::OFF)));
         filter = filter.with_target(MEMBERSHIP_TARGET, LevelFilter::OFF);
     }
-    if let Some((_, level)) = options.levels.iter().find(|(target, _)| target == "kvstore::raft") {
+    if let Some((_, level)) = options.levels.iter().find(|(target, _)| target == RAFT_LOGGER) {
         filter = filter.with_targets(WITH_RAFT.map(|target| (target, *level)));
     }
     let levels = options.levels.iter().map(|(name, level)| (target_of(name), *level));
@@ -269,8 +286,8 @@ mod tests {
         let output = Output::default();
         let (dispatch, guard) = build(options, output.clone()).expect("the log starts");
         tracing::dispatcher::with_default(&dispatch, || {
-            tracing::info!(target: "kvstore::raft", shard = 3, "elected");
-            tracing::warn!(target: "kvstore::api", "slow");
+            tracing::info!(target: "kvstore_internal_db::raft", shard = 3, "elected");
+            tracing::warn!(target: "kvstore_internal_api", "slow");
             tracing::info!(target: "h2::codec", "chatter");
         });
         // The dispatcher and the guard both hold the log queue, so drop both to flush it.
@@ -298,7 +315,7 @@ mod tests {
             ("kvstore::api".to_owned(), LevelFilter::ERROR),
         ];
         let text = logged(&LogOptions { levels, ..options() });
-        assert!(text.contains("INFO kvstore::raft: elected shard=3"), "{text}");
+        assert!(text.contains("INFO kvstore_internal_db::raft: elected shard=3"), "{text}");
         assert_eq!(text.lines().count(), 1, "{text}");
     }
 
@@ -310,8 +327,8 @@ mod tests {
             let options = LogOptions { levels: levels.collect(), ..options() };
             let (dispatch, guard) = build(&options, output.clone()).expect("the log starts");
             tracing::dispatcher::with_default(&dispatch, || {
-                tracing::debug!(target: "kvstore::node::meta", "a node");
-                tracing::debug!(target: "kvstore_peers::link", "a peer");
+                tracing::debug!(target: "kvstore_internal_db::node::meta", "a node");
+                tracing::debug!(target: "kvstore_internal_peers::link", "a peer");
             });
             drop((dispatch, guard));
             output.0.lock().split(|byte| *byte == b'\n').count() - 1
@@ -353,7 +370,7 @@ mod tests {
         assert_eq!(lines.len(), 3);
         let first = lines.first().expect("three lines");
         assert_eq!((&first["message"], &first["shard"]), (&"elected".into(), &3.into()));
-        assert_eq!(first["target"], "kvstore::raft");
+        assert_eq!(first["target"], "kvstore_internal_db::raft");
     }
 
     #[test]
@@ -390,7 +407,7 @@ mod tests {
             let (dispatch, guard) = build(&options, output.clone()).expect("the log starts");
             tracing::dispatcher::with_default(&dispatch, || {
                 tracing::info!(target: "audit", user = "ada", "refused");
-                tracing::info!(target: "kvstore::api", "something else");
+                tracing::info!(target: "kvstore_internal_api", "something else");
             });
             drop((dispatch, guard));
             output.0.lock().split(|byte| *byte == b'\n').count() - 1

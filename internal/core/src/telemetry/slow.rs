@@ -226,7 +226,7 @@ impl SlowList {
         let stage = |time: fn(&Stages) -> Duration| {
             call.stages.as_ref().map(|stages| tracing::field::debug(time(stages)))
         };
-        logging::warn!(
+        tracing::warn!(
             op = Into::<Rpc>::into(call.op).label(),
             took = ?call.took,
             queue = stage(|stages| stages.queue),

@@ -151,12 +151,12 @@ impl Node {
     /// Records that a replica cannot be opened, so that the node continues without it.
     pub(super) fn record_open_failure(&self, id: GroupId, replica: ReplicaId, error: &Error) {
         let what = error.message().to_owned();
-        logging::error!(
+        tracing::error!(
             "{}: the local replica is corrupt and was not started: {what}",
             ShardId(id.0)
         );
         if self.is_standalone.load(Ordering::Acquire) {
-            logging::error!(
+            tracing::error!(
                 "{} is unavailable, but all other shards are served: {RESTORE}",
                 ShardId(id.0)
             );
@@ -200,7 +200,7 @@ impl Node {
         let mut damages = self.corrupt_replicas.lock();
         if damages.get(&id).is_none_or(|damage| damage.replica != replica) {
             self.replica_with_id(id, replica)?;
-            logging::error!("{id}: replacing the replica on this node: {reason}");
+            tracing::error!("{id}: replacing the replica on this node: {reason}");
             self.settings.metrics.checks.replacements.inc();
             damages.insert(id, CorruptReplica::new(replica, reason, true));
         }
@@ -271,7 +271,7 @@ impl Node {
             let damage = CorruptReplica::new(replica.id(), error.to_string(), true);
             let id = replica.group();
             self.corrupt_replicas.lock().entry(id).or_insert_with(|| {
-                logging::error!("{id}: the local replica is corrupt: {}", damage.what);
+                tracing::error!("{id}: the local replica is corrupt: {}", damage.what);
                 damage
             });
         }
@@ -283,7 +283,7 @@ impl Node {
         let mut damages = self.corrupt_replicas.lock();
         if self.replica_with_id(id, replica).is_ok() {
             damages.entry(id).or_insert_with(|| {
-                logging::error!("{}: the local replica is corrupt: {what}", ShardId(id.0));
+                tracing::error!("{}: the local replica is corrupt: {what}", ShardId(id.0));
                 CorruptReplica::new(replica, what, true)
             });
         }

@@ -314,7 +314,7 @@ impl Receiver for Inbound {
 
             // Remove the files even if the installation failed, because a retry sends them again.
             if let Err(error) = blocking(|| remove_files(&*node.settings.fs, &directory)) {
-                logging::warn!(directory = %directory.display(), %error, "failed to remove received snapshot files");
+                tracing::warn!(directory = %directory.display(), %error, "failed to remove received snapshot files");
             }
             reply.encode()
         });

@@ -64,7 +64,7 @@ impl Node {
 /// Transfers leadership to `successor` without draining.
 pub(super) async fn transfer(replica: &Replica, successor: &NodeName) {
     if let Err(error) = replica.hand_over_to(successor).await {
-        logging::debug!(group = %replica.group(), %error, "leadership transfer failed; will retry");
+        tracing::debug!(group = %replica.group(), %error, "leadership transfer failed; will retry");
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn exchange_sizes(node: Arc<Node>) {
                 Ok(())
             });
             if let Err(error) = published.await {
-                logging::debug!(%error, "cannot publish the node's memory yet");
+                tracing::debug!(%error, "cannot publish the node's memory yet");
                 sleep(node.settings.election_timeout).await;
                 continue;
             }

@@ -265,7 +265,7 @@ impl Meta {
         if let Some(version) = replaced
             && timeout_at(deadline, self.changed(version.0)).await.is_err()
         {
-            logging::warn!("a cluster change is committed, but this node has not applied it yet");
+            tracing::warn!("a cluster change is committed, but this node has not applied it yet");
         }
         Ok(value)
     }
@@ -450,10 +450,10 @@ impl Meta {
                     if applied != seen {
                         seen = applied;
                         if let Err(error) = self.reload() {
-                            logging::error!(%error, "the cluster state cannot be read");
+                            tracing::error!(%error, "the cluster state cannot be read");
                         }
                         if let Err(error) = self.reload_users(false) {
-                            logging::error!(%error, "the cluster's users cannot be read");
+                            tracing::error!(%error, "the cluster's users cannot be read");
                         }
 
                         // If the local replica has no user list, check with a linearizable read,

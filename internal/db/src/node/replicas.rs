@@ -182,7 +182,7 @@ impl Node {
 
             let failed = outcome.err().map_or_default(|error| error.to_string());
             if failed != work.failed && !failed.is_empty() {
-                logging::warn!("failed to create or erase replicas: {failed}; retrying");
+                tracing::warn!("failed to create or erase replicas: {failed}; retrying");
             }
             work.failed = failed;
 
@@ -300,13 +300,13 @@ impl Node {
             return Ok(());
         }
         blocking(|| self.table.lock().hold(id, replica)).map_err(disk)?;
-        logging::debug!(group = %id, replica, "creating a local replica");
+        tracing::debug!(group = %id, replica, "creating a local replica");
         self.open_unless_corrupt(id, replica).await
     }
 
     async fn erase(&self, work: &mut ReconcileState, id: GroupId) -> Result<()> {
         blocking(|| self.table.lock().erase(id)).map_err(disk)?;
-        logging::info!(group = %id, "erasing the local replica");
+        tracing::info!(group = %id, "erasing the local replica");
 
         if let Some(route) = self.route(id) {
             route.set_local_replica(None);
@@ -353,7 +353,7 @@ impl Node {
 
                 let aside = ReplicaState::set_aside(environment, *id);
                 for path in aside.iter().flatten() {
-                    logging::warn!(
+                    tracing::warn!(
                         "{}: the corrupt files were moved to {}",
                         ShardId(id.0),
                         path.display()
@@ -414,7 +414,7 @@ impl Node {
             return replica.found(voters).await;
         }
 
-        logging::info!(group = %replica.group(), "completing an interrupted bootstrap");
+        tracing::info!(group = %replica.group(), "completing an interrupted bootstrap");
         self.attach(Box::pin(replica.restart_with_voters(voters)).await?);
         Ok(())
     }

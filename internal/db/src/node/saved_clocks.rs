@@ -167,7 +167,7 @@ impl ClockFile {
             Ok(if file.cluster == cluster { file } else { Self::default() })
         };
         blocking(read).unwrap_or_else(|error| {
-            logging::warn!(%error, "cannot read {FILE}; this node's downtime may not count toward TTLs");
+            tracing::warn!(%error, "cannot read {FILE}; this node's downtime may not count toward TTLs");
             Self::default()
         })
     }
@@ -295,7 +295,7 @@ impl Node {
             let setback = self.saved_clocks.lock().file.setback().duration();
             let is_behind = setback > SKEW_MAX;
             if is_behind && !was_behind && self.downtime == Downtime::Counted {
-                logging::warn!(
+                tracing::warn!(
                     seconds = setback.as_secs(),
                     "the wall clock is behind a time that this node has already seen, so downtime may not count toward TTLs; correct the clock, or if it is correct, stop the node and delete {FILE} and {FILE}.copy"
                 );
@@ -362,7 +362,7 @@ impl Node {
             Ok(())
         });
         if let Err(error) = &written {
-            logging::warn!(%error, "cannot write {FILE}; a restart may miscount this node's downtime");
+            tracing::warn!(%error, "cannot write {FILE}; a restart may miscount this node's downtime");
         }
         written.is_ok()
     }

@@ -57,7 +57,7 @@ impl Node {
             if let Some(replica) = self.choose_rebuild(blocked).await
                 && let Err(error) = self.rebuild(&state, replica).await
             {
-                logging::warn!(%error, "cannot rebuild a replica that has no space to catch up");
+                tracing::warn!(%error, "cannot rebuild a replica that has no space to catch up");
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -109,7 +109,7 @@ impl Node {
 
         if replica.is_blocked_by_space() {
             self.meta.change(|state| state.renew_replica(shard, replica.id())).await?;
-            logging::warn!(
+            tracing::warn!(
                 "{shard}: no disk space to catch up; erasing the local replica to copy it again"
             );
         }

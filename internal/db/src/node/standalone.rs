@@ -71,7 +71,7 @@ impl Node {
         // under openraft.
         let is_standalone = state.members.len() == 1 && !state.is_splitting();
         if self.is_standalone.swap(is_standalone, Ordering::AcqRel) != is_standalone {
-            logging::info!(
+            tracing::info!(
                 "{}",
                 if is_standalone {
                     "switching to standalone mode"
@@ -80,7 +80,7 @@ impl Node {
                 }
             );
             if !is_standalone && self.settings.safety < Level::Sync {
-                logging::warn!(
+                tracing::warn!(
                     "kvstore.storage.sync applies only to a standalone node: every write is synced from now on"
                 );
             }
@@ -145,7 +145,7 @@ impl Node {
         };
         // Ignore a timeout: if the election takes longer, clients wait for a leader as usual.
         let _ = timeout(self.settings.election_timeout, leads).await;
-        logging::debug!(group = %id, alone = replica.is_alone(), "restarted the local replica");
+        tracing::debug!(group = %id, alone = replica.is_alone(), "restarted the local replica");
 
         let mut replicas = (**self.replicas.load()).clone();
         replicas.insert(id, Arc::clone(&replica));

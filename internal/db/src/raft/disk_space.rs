@@ -217,7 +217,7 @@ impl DiskSpace {
             *sample = Some((at, left));
             if let Some(ended) = self.full.unmet() {
                 let seconds = ended.lasted.as_secs();
-                logging::info!(refused = ended.times, seconds, "accepting writes again");
+                tracing::info!(refused = ended.times, seconds, "accepting writes again");
             }
             return Ok(());
         }
@@ -229,7 +229,7 @@ impl DiskSpace {
         *self.rejected_at.lock() = Some(Instant::now());
         self.note_shortage(bytes);
         if self.full.met() {
-            logging::error!("rejecting writes: {message}");
+            tracing::error!("rejecting writes: {message}");
         }
         Err(Error::new(Reason::DiskFull, message))
     }

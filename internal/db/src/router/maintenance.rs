@@ -96,7 +96,7 @@ pub async fn maintain_change_logs(
         // disk. The next tick retries.
         for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {
             if let Err(error) = error {
-                logging::debug!(%error, "change log maintenance failed; will retry");
+                tracing::debug!(%error, "change log maintenance failed; will retry");
             }
         }
     }

@@ -539,7 +539,7 @@ impl Router {
                 // Log the error here, because the caller discards it if the read succeeds on
                 // another replica.
                 if is_unreadable(&error) {
-                    logging::error!(%error, "cannot read the local replica's data");
+                    tracing::error!(%error, "cannot read the local replica's data");
                 }
                 return Err(error);
             }

@@ -73,7 +73,7 @@ impl Router {
         let shards = (slices, slices.shards().collect());
         let gathered = self.gather(read, shards, Freshness::Stale, deadline).await?;
         for shard in &gathered.left {
-            logging::warn!(%shard, "no node returned statistics for the shard");
+            tracing::warn!(%shard, "no node returned statistics for the shard");
         }
         let mut sorted = BTreeMap::new();
         for mut result in gathered.result.into_iter().flatten() {

@@ -253,7 +253,7 @@ impl Actuator {
             question(&metrics, &health)
         };
         spawn_blocking(work).await.unwrap_or_else(|error| {
-            tracing::error!(target: "kvstore::api::actuator", %error, "a health check or a metric failed");
+            tracing::error!(%error, "a health check or a metric failed");
             let message = "a health check or a metric failed; see the node's log for details";
             Answer::Refused(StatusCode::INTERNAL_SERVER_ERROR, message.to_owned())
         })

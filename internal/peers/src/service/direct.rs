@@ -59,7 +59,7 @@ impl PeerService {
         if let Err(status) = served
             && let Err(status) = writer.send_rejection(status).await
         {
-            return logging::debug!(why = status.message(), "incoming peer connection closed");
+            return tracing::debug!(why = status.message(), "incoming peer connection closed");
         }
         // Ignore a timeout, because the client may be gone.
         let _ = timeout(LINGER_MAX, reader.drain()).await;

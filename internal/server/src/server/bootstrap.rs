@@ -65,7 +65,7 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
 pub(super) fn forbid(local: &LocalPeer) {
     local.set_joining();
     if local.standing() == MembershipState::Joining {
-        logging::info!("{ONLY_JOINS}");
+        tracing::info!("{ONLY_JOINS}");
     }
 }
 

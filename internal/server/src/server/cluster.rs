@@ -143,7 +143,7 @@ impl Cluster {
             return Err(Error::Unsupported(message.to_owned()));
         }
         if !config.raft.enabled {
-            logging::info!("kvstore.raft.enabled is false: this node runs standalone");
+            tracing::info!("kvstore.raft.enabled is false: this node runs standalone");
         }
 
         let data = &config.storage.data_dir;
@@ -403,7 +403,7 @@ impl Cluster {
             return Err(Error::Foreign(why));
         }
 
-        logging::info!(
+        tracing::info!(
             cluster = %formed.cluster,
             members = crate::cluster::list(formed.members.keys()),
             "joined the cluster"
@@ -468,7 +468,7 @@ impl Cluster {
         let checked = spawn_blocking(check).await;
         let checked = checked.map_err(|error| Error::Storage(error.to_string()))?;
         if let Some(damage) = checked.map_err(|error| Error::Storage(error.to_string()))? {
-            logging::error!(
+            tracing::error!(
                 "the local copy of the cluster metadata is corrupt and will be fetched from the other nodes: {damage}"
             );
         }
@@ -490,7 +490,7 @@ impl Cluster {
             let log = Arc::clone(&self.log);
             let synced = spawn_blocking(move || log.sync());
             if let Ok(Err(error)) = synced.await {
-                logging::error!(%error, "periodic sync of the write-ahead log failed");
+                tracing::error!(%error, "periodic sync of the write-ahead log failed");
             }
         }
     }
@@ -653,7 +653,7 @@ fn convert_to_cluster(
     node::take_over(fs, data, environment, &state, &node)
         .map_err(|error| Error::Storage(error.to_string()))?;
     directory.set_formed(&**fs, formed)?;
-    logging::info!("converted the data to a single-node cluster; other nodes can now join it");
+    tracing::info!("converted the data to a single-node cluster; other nodes can now join it");
     Ok(directory)
 }
 

@@ -157,7 +157,7 @@ impl EtcdServer {
         let address = listeners.clients.address;
         let serving = self.serve(listeners);
         opened.send_replace(Some(address));
-        logging::info!(etcd = %address, "serving the etcd API");
+        tracing::info!(etcd = %address, "serving the etcd API");
 
         // The panic hook has already reported any panic.
         let _ = serving.await;
@@ -247,7 +247,7 @@ impl EtcdHandle {
 
         let published = node.meta().change(|state| state.publish_etcd_url(node.name(), &url)).await;
         published
-            .inspect_err(|error| logging::debug!(%error, "cannot publish the etcd URL"))
+            .inspect_err(|error| tracing::debug!(%error, "cannot publish the etcd URL"))
             .is_ok()
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn open(
     remove_directory(&aside).map_err(|source| Error::file("remove", &aside, source))?;
     fs.rename(&path, &aside).map_err(|source| Error::file("rename", &path, source))?;
     fs.sync_dir(data).map_err(|source| Error::file("sync", data, source))?;
-    logging::error!(
+    tracing::error!(
         "this node's write-ahead log is corrupt and was moved to {}; all local replicas will be rebuilt from the other nodes: {damage}",
         aside.display()
     );

@@ -262,7 +262,7 @@ impl Membership {
             let (kept, stored) = stored.await.expect("saving the membership does not panic");
             directory = kept;
             if let Err(error) = stored {
-                logging::error!(%error, "cannot save the cluster membership in the data directory");
+                tracing::error!(%error, "cannot save the cluster membership in the data directory");
             }
         }
 
@@ -289,7 +289,7 @@ impl Membership {
             // Skip loopback addresses, which peers on other machines cannot reach.
             let is_far = is_loopback(address) && !is_loopback(&about.address);
             if !is_far && leads_here(address).await == Some(true) {
-                logging::warn!(
+                tracing::warn!(
                     "kvstore.cluster.members lists this node at address {}, which does not reach this node; advertising address {address} instead",
                     about.address
                 );
@@ -341,14 +341,14 @@ impl Membership {
                         continue;
                     }
                     Err(refusal) => {
-                        return logging::error!("the cluster rejected this node's request to register its address, weight, zone and release: {refusal}");
+                        return tracing::error!("the cluster rejected this node's request to register its address, weight, zone and release: {refusal}");
                     }
                 },
                 () = is_led_here(meta) => {}
             }
 
             if let Err(error) = meta.change(|state| state.admit(own.clone())).await {
-                logging::debug!(%error, "cannot announce this node to the cluster yet");
+                tracing::debug!(%error, "cannot announce this node to the cluster yet");
                 sleep(PAUSE).await;
             }
         }
@@ -427,7 +427,7 @@ fn addresses(state: &ClusterState) -> Addresses {
         match node.address.parse() {
             Ok(endpoint) => _ = addresses.insert(name.clone(), endpoint),
             Err(why) => {
-                logging::warn!("node {name} cannot be reached at {}: {why}", node.address);
+                tracing::warn!("node {name} cannot be reached at {}: {why}", node.address);
             }
         }
     }

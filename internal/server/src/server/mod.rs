@@ -318,7 +318,7 @@ impl Server {
         let stopping = self.stopping.clone();
         self.tasks.push(spawn(async move {
             if let Some(why) = stopping.run_until_cancelled(cluster.gone()).await {
-                logging::warn!("{why}");
+                tracing::warn!("{why}");
                 api.close();
             }
         }));

@@ -112,23 +112,23 @@ pub fn run_node_with(settings: &NodeSettings, options: ProcessOptions<'_>) -> Re
     (options.observe)(StartupEvent::HandlesSignals);
 
     for note in &settings.notes {
-        logging::info!("{note}");
+        tracing::info!("{note}");
     }
     for warning in &settings.warnings {
-        logging::warn!("{warning}");
+        tracing::warn!("{warning}");
     }
     allow_open_files(settings.base.storage.open_files_max as u64);
 
     let sync = settings.base.storage.sync;
     if sync != SyncMode::Always {
-        logging::warn!(
+        tracing::warn!(
             "kvstore.storage.sync is {sync}: a power failure may lose acknowledged writes"
         );
     }
 
     let address = settings.base.server.address;
     if !address.is_loopback() && !settings.base.security.keeps_out() {
-        logging::warn!(
+        tracing::warn!(
             "kvstore.cluster.insecure is true: anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
         );
     }
@@ -149,7 +149,7 @@ pub fn raise_open_files() -> u64 {
 fn allow_open_files(tables: u64) {
     let allowed = raise_open_files();
     if allowed < tables.saturating_add(FILES_BESIDE_TABLES) {
-        logging::warn!(
+        tracing::warn!(
             "this process may open {allowed} files (ulimit -n), of which SSTables may use {tables} (kvstore.storage.open-files-max): connections may be refused"
         );
     }
@@ -167,7 +167,7 @@ async fn serve(
 
     let announce = |server: &Server, message: &str, shards: Option<u32>| {
         let config = &settings.base;
-        logging::info!(
+        tracing::info!(
             node = config.node.id,
             version = env!("CARGO_PKG_VERSION"),
             engine = config.storage.engine.as_str(),
@@ -218,7 +218,7 @@ async fn serve(
     }
 
     server.stop_with_drain_timeout(options.drain_timeout).await?;
-    logging::info!("stopped");
+    tracing::info!("stopped");
     Ok(())
 }
 
@@ -227,7 +227,7 @@ fn warn_of_single_copy(server: &Server, settings: &NodeSettings) {
     let factor = settings.base.hash_ring.replication_factor;
     let wants_replicas = factor > 1 && !settings.has_default_replication_factor();
     if wants_replicas && server.storage.cluster.is_standalone() {
-        logging::warn!(
+        tracing::warn!(
             "this node keeps one copy of the data, although kvstore.hash-ring.replication-factor is {factor}, because it is the only node; for more copies, start other nodes with kvstore.cluster.join"
         );
     }
@@ -243,7 +243,7 @@ async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
 /// Reports the node's state to systemd, if the unit has `Type=notify`.
 fn notify_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        logging::warn!(%error, "cannot notify systemd");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
@@ -251,7 +251,7 @@ fn notify_systemd(states: &[NotifyState<'_>]) {
 /// flush are safe on the other replicas.
 async fn give_up(server: Server, error: Error, watchdog: &Watchdog) -> Result<(), Error> {
     if matches!(error, Error::Broken(_)) {
-        logging::error!("{error}");
+        tracing::error!("{error}");
     }
     watchdog.arm(time_limit(&server.config).min(2 * GIVE_UP_WITHIN), error.exit_code());
     let _ = timeout(GIVE_UP_WITHIN, server.stop()).await;

@@ -79,7 +79,7 @@ impl SecretFile {
             Err(why) => {
                 let error = format!("cannot reload {path}: {why}");
                 if state.error.as_ref() != Some(&error) {
-                    logging::warn!("{error}; the node keeps using the previous cluster secrets");
+                    tracing::warn!("{error}; the node keeps using the previous cluster secrets");
                 }
                 state.error = Some(error);
                 return;
@@ -89,12 +89,12 @@ impl SecretFile {
         set_plaintext_secrets(&self.local, &secrets);
         if secrets.accepted != in_use {
             let accepted = secrets.accepted.len();
-            logging::info!(accepted, "new connections use the cluster secrets in {path}");
+            tracing::info!(accepted, "new connections use the cluster secrets in {path}");
         }
 
         let defects = secrets.defects(&path);
         for defect in defects.iter().filter(|defect| !state.defects.contains(defect)) {
-            logging::warn!("{defect}");
+            tracing::warn!("{defect}");
         }
         *state = State { in_use: secrets.accepted, defects, error: None, is_failing: false };
     }

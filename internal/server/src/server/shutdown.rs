@@ -90,7 +90,7 @@ impl Server {
         // Archive first, because peers share the ports with clients, and may need this node for a quorum.
         cluster.agent().write_final_point(started + limit / 8).await;
         if timeout_at(started + limit / 4, cluster.hand_over()).await.is_err() {
-            logging::warn!("leadership transfer timed out; the other nodes will hold an election");
+            tracing::warn!("leadership transfer timed out; the other nodes will hold an election");
         }
 
         self.stopping.cancel();
@@ -154,7 +154,7 @@ async fn drain(ports: Vec<JoinHandle<()>>, cluster: &Cluster, mut deadline: Inst
         }
     }
 
-    logging::warn!("requests were still running and were aborted, because {cause}");
+    tracing::warn!("requests were still running and were aborted, because {cause}");
 }
 
 /// Waits for tasks that were asked to stop, and aborts those that still run at the deadline.
@@ -162,7 +162,7 @@ async fn join_or_abort(tasks: Vec<JoinHandle<()>>, deadline: Instant) {
     for mut task in tasks {
         // The panic hook has already reported any panic.
         if timeout_at(deadline, &mut task).await.is_err() {
-            logging::warn!("a background task did not stop in time and was aborted");
+            tracing::warn!("a background task did not stop in time and was aborted");
             task.abort();
         }
     }

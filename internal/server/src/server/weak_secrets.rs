@@ -25,7 +25,7 @@ pub(super) fn check(settings: &NodeSettings, secret_file: Option<Arc<SecretFile>
     }
 
     for defect in &defects {
-        logging::warn!("{defect}");
+        tracing::warn!("{defect}");
     }
     Box::new(move |signals| {
         signals.weak_secrets.extend_from_slice(&defects);

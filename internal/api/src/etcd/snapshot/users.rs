@@ -52,7 +52,7 @@ impl EtcdService {
         if !warnings.is_empty() {
             let count = warnings.len();
             let first = warnings[..count.min(LOGGED_WARNINGS_MAX)].join(" | ");
-            logging::warn!(
+            tracing::warn!(
                 count,
                 %first,
                 "etcd cannot represent all access rules; `kvstore etcd inspect FILE` lists the snapshot's warnings"

@@ -118,7 +118,7 @@ impl AlarmState {
             self.since = None;
             if let Some(ended) = self.raised.unmet_at(now) {
                 let seconds = ended.lasted.as_secs();
-                logging::info!(alarm = name, seconds, "alarm cleared: {}", self.text);
+                tracing::info!(alarm = name, seconds, "alarm cleared: {}", self.text);
             }
             return;
         };
@@ -128,8 +128,8 @@ impl AlarmState {
         let is_due = is_raised || now.duration_since(since) >= row.after;
         if is_due && self.raised.met_at(now) {
             match row.severity {
-                Severity::Page => logging::error!(alarm = name, "{}; {remedy}", self.text),
-                Severity::Warn => logging::warn!(alarm = name, "{}; {remedy}", self.text),
+                Severity::Page => tracing::error!(alarm = name, "{}; {remedy}", self.text),
+                Severity::Warn => tracing::warn!(alarm = name, "{}; {remedy}", self.text),
             }
         }
     }

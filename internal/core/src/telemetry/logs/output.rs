@@ -70,13 +70,13 @@ impl<W: Write> Write for Lines<W> {
         match done {
             Ok(()) => {
                 if let Some(ended) = self.failing.unmet() {
-                    logging::warn!(lost = ended.times, "logging to {name} has resumed");
+                    tracing::warn!(lost = ended.times, "logging to {name} has resumed");
                 }
             }
             Err(error) => {
                 self.lost.fetch_add(1, Ordering::Relaxed);
                 if self.failing.met() {
-                    logging::error!(%error, "{name} cannot be written: dropping its log lines");
+                    tracing::error!(%error, "{name} cannot be written: dropping its log lines");
                 }
             }
         }
@@ -198,7 +198,7 @@ impl Open {
                 let _ = self.refused.unmet();
             }
             Err(error) if self.refused.met() => {
-                logging::warn!("{error}; still logging to the file that was renamed or removed");
+                tracing::warn!("{error}; still logging to the file that was renamed or removed");
             }
             Err(_) => {}
         }

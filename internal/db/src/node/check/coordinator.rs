@@ -283,7 +283,7 @@ impl Node {
             Ok(())
         });
         if let Err(error) = recorded.await {
-            logging::warn!(group = %report.group, %error, "cannot save the consistency check result");
+            tracing::warn!(group = %report.group, %error, "cannot save the consistency check result");
         }
     }
 
@@ -363,10 +363,10 @@ fn log(report: &GroupReport) {
     let index = report.index;
     let result = report.verdict.as_str();
     match report.verdict {
-        Verdict::Consistent => logging::info!(index, result, "consistency check of {name}"),
+        Verdict::Consistent => tracing::info!(index, result, "consistency check of {name}"),
         Verdict::Inconclusive => {
-            logging::warn!(index, result, "consistency check of {name}: {details}");
+            tracing::warn!(index, result, "consistency check of {name}: {details}");
         }
-        _ => logging::error!(index, result, "consistency check of {name}: {details}"),
+        _ => tracing::error!(index, result, "consistency check of {name}: {details}"),
     }
 }

@@ -203,7 +203,7 @@ impl Node {
             match self.meta.change(|state| Ok(state.claim_check(now_ms, interval_ms))).await {
                 Ok(Some(group)) => _ = self.check_group(GroupId(group)).await,
                 Ok(None) => {}
-                Err(error) => logging::debug!(%error, "scheduled consistency check did not start"),
+                Err(error) => tracing::debug!(%error, "scheduled consistency check did not start"),
             }
         }
     }

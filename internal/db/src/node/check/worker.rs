@@ -205,7 +205,7 @@ impl Node {
                 Outcome::Finished(result)
             }
             Err(JobError::Corrupt(corruption)) => {
-                logging::error!(group = %job.group, "consistency check found {corruption}");
+                tracing::error!(group = %job.group, "consistency check found {corruption}");
                 worker.corruption.lock().insert(job.group, (job.replica, corruption.clone()));
                 Outcome::Finished(CheckResult { corruption, ..result })
             }

@@ -127,7 +127,7 @@ impl AutomaticSplit {
     fn log_obstacle(&mut self, message: &str) {
         if self.space_logged_at.is_none_or(|at| at.elapsed() >= SPACE_LOG_INTERVAL) {
             self.space_logged_at = Some(Instant::now());
-            logging::warn!("postponing the automatic split: {message}");
+            tracing::warn!("postponing the automatic split: {message}");
         }
     }
 }

@@ -81,7 +81,7 @@ impl MoveCheck {
         let node = Arc::clone(node);
         let result = Arc::clone(&has_passed);
         spawn(cancellation.clone().run_until_cancelled_owned(async move {
-            let log = |obstacle: String| logging::warn!("a replica move waits, because {obstacle}");
+            let log = |obstacle: String| tracing::warn!("a replica move waits, because {obstacle}");
             until_agreement(&node, group, log).await;
             result.store(true, Ordering::Relaxed);
         }));

@@ -55,7 +55,7 @@ pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
         if let (Some(replica), Some(state)) = (replica, state) {
             let pass = reconcile_once(&node, &replica, &state, &mut watch, &postponement);
             if let Err(error) = pass.await {
-                logging::debug!(%error, "cluster reconciliation failed; will retry");
+                tracing::debug!(%error, "cluster reconciliation failed; will retry");
             }
             if !state.is_settled() {
                 pause = BUSY_INTERVAL;
@@ -178,7 +178,7 @@ async fn reconcile_once(
     give_up(node, state, &reached, watch).await?;
     if watch.is_upgrade_due(state) {
         let version = node.meta().change(ClusterState::upgrade).await?;
-        logging::info!("upgraded to cluster version {version}, which all nodes support");
+        tracing::info!("upgraded to cluster version {version}, which all nodes support");
     }
 
     // A degraded node may never catch up, so it neither starts to vote nor takes part in a split.
@@ -232,7 +232,7 @@ async fn give_up(
         state.members.get(*name).is_some_and(|it| it.life == NodeLifecycle::Lost)
     };
     for name in reached.iter().filter(is_lost) {
-        logging::info!("node {name} is reachable again");
+        tracing::info!("node {name} is reachable again");
         node.meta().change(|state| state.restore(name)).await?;
     }
 
@@ -249,7 +249,7 @@ async fn give_up(
         match replace(&mut state.clone()) {
             Ok(()) if is_lost(&&name) => {}
             Ok(()) => {
-                logging::warn!(
+                tracing::warn!(
                     "node {name} was unreachable for {patience:?}: rebuilding its replicas on other nodes"
                 );
                 node.meta().change(replace).await?;
@@ -257,7 +257,7 @@ async fn give_up(
             Err(refused) => {
                 let before = watch.logged_reasons.insert(name.clone(), refused.0.clone());
                 if before.as_ref() != Some(&refused.0) {
-                    logging::warn!(
+                    tracing::warn!(
                         "node {name} was unreachable for {patience:?}, but is not replaced: {refused}"
                     );
                 }

@@ -37,7 +37,7 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
             let steps = due.iter().map(|replica| advance_change(&node, replica, &checks));
             for (replica, outcome) in due.iter().zip(join_all(steps).await) {
                 if let Err(error) = outcome {
-                    logging::debug!(group = %replica.group(), %error, "membership change failed; will retry");
+                    tracing::debug!(group = %replica.group(), %error, "membership change failed; will retry");
                 }
             }
         }

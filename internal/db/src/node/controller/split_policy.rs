@@ -69,7 +69,7 @@ impl SplitAnnouncer {
 
         let conflict = rule_conflict(own, &state);
         if let Some(conflict) = conflict.as_ref().filter(|_| conflict != self.conflict) {
-            logging::error!("{conflict}");
+            tracing::error!("{conflict}");
         }
         self.conflict = conflict;
 
@@ -79,7 +79,7 @@ impl SplitAnnouncer {
                 Ok(())
             });
             if let Err(error) = published.await {
-                logging::debug!(%error, "cannot publish the split settings yet");
+                tracing::debug!(%error, "cannot publish the split settings yet");
             }
         }
     }
@@ -88,10 +88,10 @@ impl SplitAnnouncer {
         let current = state.current_groups();
         let notice = notice.map(|text| (current.first, text));
         match (&notice, &self.notice) {
-            (Some((_, text)), logged) if notice != *logged => logging::warn!("{text}"),
+            (Some((_, text)), logged) if notice != *logged => tracing::warn!("{text}"),
             (None, Some((first, _))) if *first == current.first && !state.is_splitting() => {
                 let shards = if current.layout.shards == 1 { "single shard" } else { "shards" };
-                logging::info!(
+                tracing::info!(
                     "the cluster keeps its {shards}, because no split is needed any more"
                 );
             }

@@ -160,7 +160,7 @@ impl Node {
         };
         self.meta.change(retire).await?;
 
-        logging::info!("{shard}: the cluster will create a new replica on this node");
+        tracing::info!("{shard}: the cluster will create a new replica on this node");
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl Node {
         if let Some(corrupt) = self.corrupt_replicas.lock().get_mut(&group)
             && corrupt.refused.as_deref() != Some(reason)
         {
-            logging::error!("{group} cannot be replaced: {reason}");
+            tracing::error!("{group} cannot be replaced: {reason}");
             corrupt.refused = Some(reason.to_owned());
         }
     }

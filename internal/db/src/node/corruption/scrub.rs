@@ -61,7 +61,7 @@ impl Node {
                 replica.state().suspicion.confirm();
                 self.record_corruption(group, replica.id(), error.to_string());
             }
-            Err(error) => logging::warn!(%group, %error, "cannot verify the local replica's files"),
+            Err(error) => tracing::warn!(%group, %error, "cannot verify the local replica's files"),
         }
     }
 

@@ -53,7 +53,7 @@ impl Node {
 
             for kind in EventKind::ALL {
                 if let Err(error) = self.write_events(kind).await {
-                    logging::debug!(%error, "cannot replicate events; will retry");
+                    tracing::debug!(%error, "cannot replicate events; will retry");
                     sleep(self.settings.heartbeat_interval).await;
                     break;
                 }

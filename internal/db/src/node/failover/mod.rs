@@ -141,7 +141,7 @@ impl Node {
             let campaigns = groups.iter().map(|(term, it)| campaign(it, *term, &stances[term]));
             let started: Vec<_> = join_all(campaigns).await.into_iter().flatten().collect();
             if !started.is_empty() {
-                logging::info!(
+                tracing::info!(
                     leader = %suspect,
                     groups = started.len(),
                     waived = started.iter().any(|(_, it)| *it == Campaign::WithWaiver),

@@ -202,7 +202,7 @@ impl LinkMonitor {
         let traffic = u128::from(self.bytes_while_late) * 1_000 / SAMPLE_INTERVAL.as_millis();
         let needed = (traffic * u128::from(SLOWDOWN_FACTOR.pow(2))).max(THROUGHPUT_FLOOR.into());
         let has_headroom = self.is_majority(|peer| peer.throughput.map(u128::from) >= Some(needed));
-        logging::debug!(?jitter, traffic, has_headroom, "this node's links have unusual jitter");
+        tracing::debug!(?jitter, traffic, has_headroom, "this node's links have unusual jitter");
 
         // A slow node has already given up its leaderships, so they cannot be the cause.
         if has_headroom

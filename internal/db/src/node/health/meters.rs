@@ -138,6 +138,6 @@ fn time_sleeps(stopwatch: Weak<Mutex<Stopwatch>>) {
         }
     });
     if let Err(error) = thread {
-        logging::error!(%error, "cannot start the thread that measures the scheduling delay");
+        tracing::error!(%error, "cannot start the thread that measures the scheduling delay");
     }
 }

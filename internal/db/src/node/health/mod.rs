@@ -193,29 +193,29 @@ fn needs_attention(health: &NodeHealth) -> bool {
 
 fn log_transition(previous: NodeHealth, current: NodeHealth) {
     match (previous.degradation, current.degradation) {
-        (None, Some(reason)) => logging::warn!(
+        (None, Some(reason)) => tracing::warn!(
             reason = reason.name(),
             sync_latency = ?current.sample.sync_latency,
             apply_delay = ?current.sample.apply_delay,
             scheduling_delay = ?current.sample.scheduling_delay,
             "this node is degraded, because {reason}; transferring its leaderships"
         ),
-        (Some(_), None) => logging::info!("this node is no longer degraded relative to its peers"),
+        (Some(_), None) => tracing::info!("this node is no longer degraded relative to its peers"),
         _ => {}
     }
 
     match (previous.is_withdrawn, current.is_withdrawn) {
-        (false, true) => logging::warn!("this node is severely degraded; turning its clients away"),
-        (true, false) => logging::info!("this node serves clients again"),
+        (false, true) => tracing::warn!("this node is severely degraded; turning its clients away"),
+        (true, false) => tracing::info!("this node serves clients again"),
         _ => {}
     }
 }
 
 fn log_connectivity(connectivity: Connectivity) {
     if connectivity == Connectivity::default() {
-        logging::info!("this node is well connected again");
+        tracing::info!("this node is well connected again");
     } else {
-        logging::warn!(
+        tracing::warn!(
             unreachable_peers = connectivity.severed_links,
             slow_network = connectivity.is_slow,
             slow_or_flapping_link = connectivity.has_poor_link,

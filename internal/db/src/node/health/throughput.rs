@@ -154,7 +154,7 @@ impl Node {
         let throughput = result.ok()?.ok()?;
 
         let is_distorted = is_overloaded || sent_snapshot || self.sends_snapshot();
-        logging::debug!(throughput, is_distorted, "measured the network throughput");
+        tracing::debug!(throughput, is_distorted, "measured the network throughput");
         (!has_symptoms || !is_distorted).then_some(throughput)
     }
 

@@ -147,7 +147,7 @@ pub(super) async fn release_holders(node: &Node) {
             } else if now - departure.started >= election_timeout * HANDOVER_TIMEOUTS
                 || now - departure.responded >= election_timeout * SILENCE_TIMEOUTS
             {
-                logging::warn!(node = %name, "a leaving node could not hand over its retired change logs");
+                tracing::warn!(node = %name, "a leaving node could not hand over its retired change logs");
                 release(node, &state, name).await;
             }
         }
@@ -167,6 +167,6 @@ async fn release(node: &Node, counted: &ClusterState, holder: &NodeName) {
         Ok(())
     };
     if let Err(error) = node.meta.change(release).await {
-        logging::debug!(%error, "failed to release a holder of retired change logs; will retry");
+        tracing::debug!(%error, "failed to release a holder of retired change logs; will retry");
     }
 }

@@ -68,7 +68,7 @@ impl Keeper<'_> {
 
         for (shard, _) in logs.copies.ends() {
             if let Some(error) = logs.copies.get(shard).and_then(|copy| copy.engine.damage()) {
-                logging::warn!(%shard, %error, "removing a corrupt retired change log");
+                tracing::warn!(%shard, %error, "removing a corrupt retired change log");
                 blocking(|| logs.copies.discard(shard));
             }
         }
@@ -152,7 +152,7 @@ impl Keeper<'_> {
             }
             Ok(_) => self.abandon(shard, "no node has the whole log"),
             Err(error) => {
-                logging::warn!(%shard, %error, "failed to copy a retired change log; retrying");
+                tracing::warn!(%shard, %error, "failed to copy a retired change log; retrying");
             }
         }
     }
@@ -195,7 +195,7 @@ impl Keeper<'_> {
     }
 
     fn abandon(&self, shard: ShardId, cause: &str) {
-        logging::warn!(%shard, "this node does not keep the retired change log, because {cause}");
+        tracing::warn!(%shard, "this node does not keep the retired change log, because {cause}");
         self.node.retired_logs.abandoned.lock().insert(shard);
     }
 

@@ -45,7 +45,7 @@ pub(super) async fn run(node: &Node) {
                 Ok(())
             };
             if let Err(error) = node.meta.change(advance).await {
-                logging::debug!(%error, "failed to store the age of retired change logs; will retry");
+                tracing::debug!(%error, "failed to store the age of retired change logs; will retry");
             }
         }
     }

@@ -56,7 +56,7 @@ impl LogCopies {
                 Ok(Some(copy)) => drop(self.complete.lock().insert(shard, copy)),
                 Ok(None) => self.discard(shard),
                 Err(error) if error.reason() == Reason::Corruption => {
-                    logging::warn!(%shard, %error, "removing a corrupt retired change log");
+                    tracing::warn!(%shard, %error, "removing a corrupt retired change log");
                     self.discard(shard);
                 }
                 Err(error) => return Err(error),

@@ -32,7 +32,7 @@ impl ShardRoute {
         }
         // Boxed, because most requests end before the first ping.
         Box::pin(self.ping_until_replaced(active, node, interval)).await;
-        logging::debug!(group = %self.id, %node, "abandoning a request to a silent node");
+        tracing::debug!(group = %self.id, %node, "abandoning a request to a silent node");
     }
 
     async fn ping_until_replaced(&self, active: &ActiveRoute, node: &NodeName, interval: Duration) {

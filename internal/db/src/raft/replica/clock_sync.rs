@@ -215,7 +215,7 @@ impl Replica {
         }
         if !clock.peers_can_sync() {
             if own.guess.saturating_since(own.time) >= LOGGED_MIN && self.next_expiry().is_some() {
-                logging::warn!(group = %self.group, "downtime does not count toward TTLs below cluster version 3; run `kvstore cluster upgrade`");
+                tracing::warn!(group = %self.group, "downtime does not count toward TTLs below cluster version 3; run `kvstore cluster upgrade`");
             }
             return Some(own);
         }
@@ -257,7 +257,7 @@ impl Replica {
             epoch = term.max(epoch.saturating_add(1));
             let uncounted = readings.values().map(|it| it.guess).max()?.saturating_since(time);
             if uncounted >= LOGGED_MIN && self.next_expiry().is_some() {
-                logging::warn!(group = %self.group, seconds = uncounted.as_secs(), "downtime that no quorum of replicas confirms does not count toward TTLs; check the nodes' clocks");
+                tracing::warn!(group = %self.group, seconds = uncounted.as_secs(), "downtime that no quorum of replicas confirms does not count toward TTLs; check the nodes' clocks");
             }
         }
         Some(ClockReading { time, epoch, ..own })
@@ -269,7 +269,7 @@ impl Replica {
         let agreed = self.state.clock().without_error(guess, self.is_alone());
         let downtime = agreed.saturating_since(known);
         if downtime >= LOGGED_MIN && self.next_expiry().is_some() {
-            logging::info!(group = %self.group, seconds = downtime.as_secs(), "counted downtime toward TTLs");
+            tracing::info!(group = %self.group, seconds = downtime.as_secs(), "counted downtime toward TTLs");
         }
         known.max(agreed)
     }

@@ -129,7 +129,7 @@ impl Replica {
 
     fn note_rejected_data(&self) {
         if !self.is_blocked_by_space() {
-            logging::warn!(group = %self.group, "no disk space for the leader's data; this replica falls behind");
+            tracing::warn!(group = %self.group, "no disk space for the leader's data; this replica falls behind");
         }
         *self.rejected_data_at.lock() = Some(Instant::now());
 

@@ -21,12 +21,12 @@ impl Replica {
     pub async fn snapshot(&self) {
         let Ok(raft) = self.raft() else {
             if let Err(error) = blocking(|| self.state.flush()) {
-                logging::error!(group = %self.group, %error, "failed to take a snapshot");
+                tracing::error!(group = %self.group, %error, "failed to take a snapshot");
             }
             return;
         };
         if let Err(fatal) = raft.trigger().snapshot().await {
-            logging::error!(group = %self.group, %fatal, "failed to take a snapshot");
+            tracing::error!(group = %self.group, %fatal, "failed to take a snapshot");
         }
     }
 
@@ -75,7 +75,7 @@ impl Replica {
             if let Some(flushed) = self.state.flushed()
                 && let Err(error) = self.log.purge_upto(flushed)
             {
-                logging::error!(group = %self.group, %error, "failed to compact the log");
+                tracing::error!(group = %self.group, %error, "failed to compact the log");
             }
             return;
         };
@@ -94,7 +94,7 @@ impl Replica {
         if self.renews_abandoned_purge(upto) {
             self.snapshot().await;
         } else if let Err(fatal) = raft.trigger().purge_log(upto).await {
-            logging::error!(group = %self.group, %fatal, "failed to compact the log");
+            tracing::error!(group = %self.group, %fatal, "failed to compact the log");
         }
     }
 
@@ -141,7 +141,7 @@ impl Replica {
         if let Err(error) =
             wait.metrics(covers_all, "the snapshot covers all applied entries").await
         {
-            logging::debug!(group = %self.group, %error, "failed to compact the log for a new replica");
+            tracing::debug!(group = %self.group, %error, "failed to compact the log for a new replica");
             return;
         }
 

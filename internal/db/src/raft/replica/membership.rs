@@ -215,7 +215,7 @@ impl Replica {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => {
                 if error.api_error().is_some_and(is_invalid_change) {
-                    logging::error!(group = %self.group, %error, "invalid membership change");
+                    tracing::error!(group = %self.group, %error, "invalid membership change");
                 }
                 Err(Error::new(Reason::FailedPrecondition, format!("{}: {error}", self.group)))
             }

@@ -247,7 +247,7 @@ impl Replica {
                 // entry.
                 replica.now();
                 if replica.sync_clock().await.is_none() {
-                    logging::warn!(%group, "cannot remove the keys that expired during the downtime yet; will retry");
+                    tracing::warn!(%group, "cannot remove the keys that expired during the downtime yet; will retry");
                 }
                 return Ok(replica);
             }
@@ -440,7 +440,7 @@ impl Replica {
             Consensus::Standalone(standalone) => standalone.stop_committing(self.group).await,
             Consensus::Raft(raft) => {
                 if let Err(error) = raft.shutdown().await {
-                    logging::error!(group = %self.group, %error, "a Raft task panicked");
+                    tracing::error!(group = %self.group, %error, "a Raft task panicked");
                 }
             }
         }

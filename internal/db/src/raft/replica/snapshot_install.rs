@@ -29,7 +29,7 @@ impl Replica {
             Ok(staged) => staged,
             Err(error) => {
                 if error.reason() == Reason::Corruption {
-                    logging::warn!(group = %self.group, %error, "rejected a corrupt snapshot; the leader will verify its own files");
+                    tracing::warn!(group = %self.group, %error, "rejected a corrupt snapshot; the leader will verify its own files");
                 }
                 return Reply::Refused(Rejection::NotHere(error.to_string()));
             }
@@ -48,7 +48,7 @@ impl Replica {
         match self.probe_and_install(raft, vote, Snapshot { meta, snapshot }).await {
             Ok(local_vote) => {
                 self.settings.metrics.snapshots_received.inc();
-                logging::info!(group = %self.group, index, "installed a snapshot from the leader");
+                tracing::info!(group = %self.group, index, "installed a snapshot from the leader");
                 Reply::Installed(local_vote)
             }
             Err(error) => self.refuse_failed(&error),

@@ -33,7 +33,7 @@ impl Replica {
         }
 
         if self.copies.set_urgent(urgent) {
-            logging::info!(group = %self.group, "sending a snapshot without a rate limit, because the quorum depends on it");
+            tracing::info!(group = %self.group, "sending a snapshot without a rate limit, because the quorum depends on it");
         }
     }
 

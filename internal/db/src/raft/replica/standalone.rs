@@ -465,7 +465,7 @@ impl StandaloneWriter {
             {
                 if entry.refused == 0 {
                     let why = "no disk space for committed entries; retrying";
-                    logging::warn!(group = %self.group(), %error, "{why}");
+                    tracing::warn!(group = %self.group(), %error, "{why}");
                 }
                 entry.refused += 1;
                 false
@@ -513,7 +513,7 @@ impl StandaloneWriter {
     /// Stops committing until a restart, because the log and the applied state may have diverged.
     fn fail(&self, why: &str) {
         if self.mode.failure.set(why.to_owned()).is_ok() {
-            logging::error!(group = %self.group(), "rejecting writes until restart: {why}");
+            tracing::error!(group = %self.group(), "rejecting writes until restart: {why}");
         }
     }
 }

@@ -103,7 +103,7 @@ impl Replica {
         let is_successor = |voter: &ReplicaId| self.node_of(*voter).as_ref() == Some(&node);
         let Some(successor) = self.voters().into_iter().find(is_successor) else { return };
 
-        logging::info!(group = %self.group, "leadership transfer was not accepted; trying {node}");
+        tracing::info!(group = %self.group, "leadership transfer was not accepted; trying {node}");
         // This only fails if openraft has stopped.
         let _ = raft.trigger().transfer_leader(successor).await;
     }
@@ -158,7 +158,7 @@ impl Replica {
 
         let transferred = async {
             if let Err(error) = self.hand_over_to(successor).await {
-                logging::warn!(group = %self.group, %error, "leadership transfer failed");
+                tracing::warn!(group = %self.group, %error, "leadership transfer failed");
             }
             if !self.is_leader() {
                 // Wait until the last entries are applied, because clients are waiting for them and
@@ -170,7 +170,7 @@ impl Replica {
             biased;
             () = transferred => {}
             () = self.stops_responding(successor) => {
-                logging::info!(group = %self.group, "leadership transfer abandoned, because {successor} does not respond");
+                tracing::info!(group = %self.group, "leadership transfer abandoned, because {successor} does not respond");
             }
         }
     }

@@ -216,7 +216,7 @@ impl ReplicaState {
                 Ok(true) => Duration::ZERO,
                 Ok(false) => PAUSE_AFTER_CHANGE,
                 Err(error) => {
-                    logging::warn!(%group, %error, "cannot count keys; reporting an estimate");
+                    tracing::warn!(%group, %error, "cannot count keys; reporting an estimate");
                     PAUSE_AFTER_ERROR
                 }
             };

@@ -519,7 +519,7 @@ impl ReplicaState {
             match done {
                 Err(error) if error.reason() == Reason::DiskFull && waited < DISK_FULL_WAIT_MAX => {
                     if waited.is_zero() {
-                        logging::warn!(group = %self.group, %error, "no disk space for {what}; retrying");
+                        tracing::warn!(group = %self.group, %error, "no disk space for {what}; retrying");
                     }
                     tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
                     waited += DISK_FULL_RETRY_INTERVAL;

@@ -123,7 +123,7 @@ impl SnapshotBuilder {
             // is not purged.
             Err(error) if error.reason() == Reason::DiskFull => {
                 if !self.state.snapshot_lacks_space.swap(true, Ordering::Relaxed) {
-                    logging::warn!(group = %self.state.group, %error, "no disk space for a snapshot");
+                    tracing::warn!(group = %self.state.group, %error, "no disk space for a snapshot");
                 }
                 Ok(progress.flushed.clone())
             }

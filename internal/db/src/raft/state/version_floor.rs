@@ -63,7 +63,7 @@ const PLAUSIBLE_REVISIONS: Range<u64> = 1_000_000_000_000..90_000_000_000_000;
 pub fn revision_floor(last: Version, now: Timestamp) -> Version {
     let remaining = SHORT_REVISIONS_END.saturating_sub(last.0);
     if remaining < GAP_MIN {
-        logging::warn!(
+        tracing::warn!(
             restored_revision = last.0,
             "new revisions will have more than 14 digits, because they must exceed the restored ones; Lua clients cannot compare such revisions, and docs/backups.md explains how to renumber the keys"
         );
@@ -78,7 +78,7 @@ pub fn revision_floor(last: Version, now: Timestamp) -> Version {
 
     // Such gaps accumulate over restores, so each takes only a fraction of the remaining revisions.
     let floor = Version(last.0 + remaining / 128 + random_below(remaining / 16));
-    logging::warn!(
+    tracing::warn!(
         clock_millis = now.as_millis(),
         restored_revision = last.0,
         revision_floor = floor.0,
@@ -100,7 +100,7 @@ pub fn version_floor(last: Version, now: Timestamp) -> Version {
     }
 
     let floor = Version(last.0.saturating_add(GAP_MIN + random_below(GAP_SPREAD)));
-    logging::warn!(
+    tracing::warn!(
         clock_micros = micros,
         restored_version = last.0,
         version_floor = floor.0,

@@ -71,7 +71,7 @@ pub async fn maintain_catalogs(
             () = stopping.cancelled() => return,
             Some((job, result)) = jobs.running.next() => {
                 if let Err(error) = result {
-                    logging::debug!(?job, %error, "maintenance failed; will retry");
+                    tracing::debug!(?job, %error, "maintenance failed; will retry");
                 }
                 jobs.busy.remove(&job);
                 continue;

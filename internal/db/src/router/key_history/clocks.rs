@@ -133,7 +133,7 @@ pub(super) async fn repair(
     };
 
     if node.meta().change(transition).await? {
-        logging::warn!(
+        tracing::warn!(
             ?repair,
             "a wall clock was wrong, so the key history now dates the changes of that period at its end; check the time synchronization of all nodes"
         );

@@ -108,7 +108,7 @@ pub async fn maintain_leases(router: Router, stopping: CancellationToken) {
                     Ok(true) => ticks.reset_immediately(),
                     Ok(false) => {}
                     Err(error) => {
-                        logging::debug!(%shard, ?duty, %error, "lease maintenance failed; will retry");
+                        tracing::debug!(%shard, ?duty, %error, "lease maintenance failed; will retry");
                         if duty == Duty::Expire {
                             // Renewals have probably failed too.
                             scheduler.tenures.remove(&shard);
@@ -147,7 +147,7 @@ impl Scheduler<'_> {
             let mut tenure = tenure.filter(|it| it.copy_attempt == copy_attempt).unwrap_or(fresh);
 
             if let Err(error) = self.start_batches(slices, shard, &replica, &mut tenure) {
-                logging::error!(%shard, %error, "cannot read the lease timers");
+                tracing::error!(%shard, %error, "cannot read the lease timers");
             }
             self.tenures.insert(shard, tenure);
         }
@@ -289,7 +289,7 @@ impl TimerBatch {
     }
 
     fn retry_later(&self, error: &Error) -> Vec<LeaseCommand> {
-        logging::debug!(shard = %self.shard, %error, "leases depend on an unavailable shard; will retry");
+        tracing::debug!(shard = %self.shard, %error, "leases depend on an unavailable shard; will retry");
         let later = self.timers.iter().map(|timer| postponement(timer, RETRY_WAIT));
         vec![LeaseCommand::Postpone(later.collect())]
     }

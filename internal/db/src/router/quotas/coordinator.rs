@@ -209,7 +209,7 @@ async fn without_stragglers<T>(
                 results.push(result);
                 until = deadline.min(Instant::now() + wait);
             }
-            Err(error) => logging::debug!(%error, "a shard is unavailable for quotas; will retry"),
+            Err(error) => tracing::debug!(%error, "a shard is unavailable for quotas; will retry"),
         }
     }
     results

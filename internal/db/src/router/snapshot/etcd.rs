@@ -133,7 +133,7 @@ impl<'a> RetainedView<'a> {
         handle.keep_view(id)?;
         handle.check_open(Freshness::Linearizable)?;
 
-        logging::warn!(%cause, "the etcd snapshot uses the local replica, and may lack recent writes");
+        tracing::warn!(%cause, "the etcd snapshot uses the local replica, and may lack recent writes");
         Ok(view)
     }
 }

@@ -59,7 +59,7 @@ impl Router {
         let (held, decided) = match found {
             Ok(found) => found,
             Err(error) => {
-                logging::error!(shard = %shard.id(), %error, "cannot read transaction locks");
+                tracing::error!(shard = %shard.id(), %error, "cannot read transaction locks");
                 return;
             }
         };
@@ -73,7 +73,7 @@ impl Router {
             futures::future::join(join_all(unlocked), join_all(followed)).await;
 
         for error in unlocked.into_iter().chain(followed).filter_map(Result::err) {
-            logging::debug!(shard = %shard.id(), %error, "cannot resolve an orphaned transaction yet");
+            tracing::debug!(shard = %shard.id(), %error, "cannot resolve an orphaned transaction yet");
         }
     }
 

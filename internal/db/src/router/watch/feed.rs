@@ -436,7 +436,7 @@ impl Change {
 
         let events = decode_events(row);
         if events.is_none() {
-            logging::error!("corrupt change log record; watchers must read their keys again");
+            tracing::error!("corrupt change log record; watchers must read their keys again");
         }
 
         let is_reset = events.is_none() || is_resync_marker(row);

@@ -71,7 +71,7 @@ async fn convert(
 
         let pause = match outcome {
             Ok(None) => {
-                logging::info!(converted_bytes, "all data files match the encryption settings");
+                tracing::info!(converted_bytes, "all data files match the encryption settings");
                 progress.send_replace(Progress::Finished);
                 return;
             }
@@ -83,7 +83,7 @@ async fn convert(
             }
             Err(error) => {
                 if started >= next_log {
-                    logging::warn!(%error, "converting files to the active key failed; retrying");
+                    tracing::warn!(%error, "converting files to the active key failed; retrying");
                     next_log = started + LOG_INTERVAL;
 
                     // A file with an unreadable sector blocks the conversion until it is replaced.

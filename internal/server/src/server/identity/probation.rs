@@ -131,7 +131,7 @@ impl Probation {
         let fs = Arc::clone(&self.fs);
         let saved = spawn_blocking(move || {
             if let Err(error) = change(&mut directory, &*fs) {
-                logging::error!(%error, "cannot save the state of this node's new cluster");
+                tracing::error!(%error, "cannot save the state of this node's new cluster");
             }
             directory
         });

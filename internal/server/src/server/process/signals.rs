@@ -73,14 +73,14 @@ pub(super) fn handle(
     spawn(async move {
         let name = next(&mut stops).await;
         watchdog.arm(limit, 1);
-        logging::info!(signal = name, "stopping");
+        tracing::info!(signal = name, "stopping");
         stop.send_replace(true);
 
         let first = Instant::now();
         loop {
             let name = next(&mut stops).await;
             if first.elapsed() > SAME_REQUEST {
-                logging::warn!(signal = name, "received a second signal; exiting immediately");
+                tracing::warn!(signal = name, "received a second signal; exiting immediately");
                 std::process::exit(1);
             }
         }
@@ -91,7 +91,7 @@ pub(super) fn handle(
 /// Reopens the log file. SIGHUP may come from logrotate or from a closed terminal.
 async fn hung_up(log: Option<LogFile>) {
     let Some(log) = log else {
-        logging::info!(
+        tracing::info!(
             signal = "SIGHUP",
             "no log file to reopen; the node keeps running (send SIGTERM to stop it)"
         );
@@ -102,10 +102,10 @@ async fn hung_up(log: Option<LogFile>) {
     match opened.map_err(io::Error::other).flatten() {
         Ok(log) => {
             let file = log.path().display();
-            logging::info!(signal = "SIGHUP", %file, "reopened the log file; the node keeps running");
+            tracing::info!(signal = "SIGHUP", %file, "reopened the log file; the node keeps running");
         }
         Err(error) => {
-            logging::error!(
+            tracing::error!(
                 signal = "SIGHUP",
                 "{error}; still logging to the previously opened file"
             );

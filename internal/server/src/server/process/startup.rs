@@ -44,7 +44,7 @@ pub(super) fn complete(server: &Server) -> impl Future<Output = ()> + use<> {
             if cluster.is_loading_data() {
                 loading_at = Instant::now();
             } else if loading_at.elapsed() > limit {
-                logging::warn!("started, but cannot serve yet: {why}");
+                tracing::warn!("started, but cannot serve yet: {why}");
                 break;
             }
 

@@ -28,7 +28,7 @@ impl Watchdog {
                 }
             }
 
-            logging::error!(
+            tracing::error!(
                 "the shutdown did not finish within {limit:?}, so the process exits now; the next start recovers from the log; check the disk, or raise kvstore.shutdown.timeout"
             );
             thread::sleep(LOG_FLUSH);

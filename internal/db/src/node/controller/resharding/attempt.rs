@@ -126,7 +126,7 @@ impl<'a> Attempt<'a> {
         {
             self.origin_spread = Some(survey.spread);
         } else {
-            logging::warn!(
+            tracing::warn!(
                 "splitting a shard below cluster version 3: a key that expires during the split may reappear, because the time taken to copy the key extends its TTL"
             );
         }

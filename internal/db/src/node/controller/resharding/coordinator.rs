@@ -120,7 +120,7 @@ impl Coordinator<'_> {
             // A degraded node may apply its own change late.
             Ok(()) => until_state(node, |state| !plan.runs_in(state)).await,
             Err(error) => {
-                logging::info!(%error, "a resharding attempt failed");
+                tracing::info!(%error, "a resharding attempt failed");
                 self.history.last_error = Some(error.message().to_owned());
                 self.reset_status();
 
@@ -149,7 +149,7 @@ impl Coordinator<'_> {
         let attempt = Box::pin(Attempt::claim(node, plan, &survey)).await?;
         match (&found, self.last_claim.replace(attempt.number)) {
             (Ok(_), _) => {
-                logging::info!(copied_keys, total_keys, "resuming the copy");
+                tracing::info!(copied_keys, total_keys, "resuming the copy");
                 self.history.resumptions += 1;
             }
             (Err(cause), Some(_)) => self.note_restart(cause),
@@ -167,7 +167,7 @@ impl Coordinator<'_> {
 
     fn note_restart(&mut self, cause: &str) {
         let message = format!("the copy starts again, because {cause}");
-        logging::warn!("{message}");
+        tracing::warn!("{message}");
         self.log_start();
 
         self.history.restarts += 1;
@@ -181,8 +181,8 @@ impl Coordinator<'_> {
         let layout = self.plan.targets.layout;
         let effects = layout.split_effects().join("; ");
         match self.plan.sources.layout.shards {
-            1 => logging::info!("splitting the only shard into {layout}: {effects}"),
-            count => logging::info!("resharding {count} shards into {layout}: {effects}"),
+            1 => tracing::info!("splitting the only shard into {layout}: {effects}"),
+            count => tracing::info!("resharding {count} shards into {layout}: {effects}"),
         }
     }
 
@@ -201,7 +201,7 @@ impl Coordinator<'_> {
             if self.full_disk_failures >= FULL_DISK_FAILURES_MAX
                 && let Err(error) = self.give_up().await
             {
-                logging::warn!(%error, "cannot give up the resharding yet");
+                tracing::warn!(%error, "cannot give up the resharding yet");
             }
         }
 
@@ -214,7 +214,7 @@ impl Coordinator<'_> {
         let Self { node, plan, .. } = *self;
         let can_cancel = || node.has_capability(Capability::SplitCancellation);
         if can_cancel() {
-            logging::error!(
+            tracing::error!(
                 "cancelling the split because a disk is full; free disk space, then run `kvstore cluster split`"
             );
             let cancel = |state: &mut ClusterState| state.cancel_split("a disk was full");
@@ -223,7 +223,7 @@ impl Coordinator<'_> {
 
         let survey = Survey::confirmed(node, plan).await?;
         Attempt::claim(node, plan, &survey).await?.reset().await?;
-        logging::error!(
+        tracing::error!(
             "discarded the split's copies because a disk is full; retrying in {FULL_DISK_PAUSE:?}, or after `kvstore cluster upgrade`"
         );
         self.wait_while_open(FULL_DISK_PAUSE, || !can_cancel()).await;

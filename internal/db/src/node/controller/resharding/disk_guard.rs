@@ -69,13 +69,13 @@ async fn cancel_on_shortage(node: &Node, plan: Plan) {
 
 async fn cancel(node: &Node, plan: Plan) {
     let reason = format!("the disk of node {} was nearly full", node.name());
-    logging::error!(
+    tracing::error!(
         spare_bytes = node.settings.room.spare_bytes(),
         "cancelling the split because {reason}; free disk space, then run `kvstore cluster split`"
     );
 
     if let Err(error) = plan.change(node, |state| state.cancel_split(&reason)).await {
-        logging::warn!(%error, "cannot cancel the split");
+        tracing::warn!(%error, "cannot cancel the split");
     }
 }
 

@@ -133,7 +133,7 @@ pub(super) async fn run(node: &Node) {
 
         if let Some(job) = latest.filter(|job| job.end.get().is_none()) {
             let error = job.run(node).await;
-            logging::debug!(attempt = job.attempt, %error, "the copiers have stopped");
+            tracing::debug!(attempt = job.attempt, %error, "the copiers have stopped");
             job.end.get_or_init(|| error);
             job.progressed.notify_waiters();
         }

@@ -49,7 +49,7 @@ impl Verification {
             Self::AfterScan => "only once, so corruption that arises after that check",
             Self::Unsupported => "at no point, so corruption",
         };
-        logging::warn!(
+        tracing::warn!(
             "this resharding compares the replicas {gap} can spread from a shard's leader to all replicas; verifying every copied row needs cluster version {}, so run `kvstore cluster upgrade` before a resharding",
             Capability::VerifiedCopies.since()
         );
@@ -60,7 +60,7 @@ impl Verification {
 pub(super) async fn resolve_mismatches(node: &Node, plan: Plan) {
     for position in mismatched_sources(node) {
         let publish = |obstacle: String| {
-            logging::warn!("the resharding waits, because {obstacle}");
+            tracing::warn!("the resharding waits, because {obstacle}");
             node.resharder.update_status(|status| status.progress.last_error = Some(obstacle));
         };
         until_agreement(node, GroupId(plan.sources.id(position).0), publish).await;

@@ -70,7 +70,7 @@ impl<'a> Switch<'a> {
                 Err(error) => error,
             };
 
-            logging::warn!(%error, "the switch to the next layout failed; reopening the shards");
+            tracing::warn!(%error, "the switch to the next layout failed; reopening the shards");
             node.resharder.update_status(|status| {
                 status.progress.phase = ReshardingPhase::CatchingUp;
                 status.progress.failed_switches += 1;
@@ -191,7 +191,7 @@ impl<'a> Switch<'a> {
         }
 
         let drain_ms = self.blocked_since.map_or(0, |blocked| millis(since - blocked));
-        logging::info!(pause_ms = millis(since.elapsed()), drain_ms, "switched to the next layout");
+        tracing::info!(pause_ms = millis(since.elapsed()), drain_ms, "switched to the next layout");
         Ok(())
     }
 

@@ -79,7 +79,7 @@ async fn reopen(node: &Node, blocked: &[(Arc<ShardRoute>, u64)], fence: u64) {
     }
 
     if let Some(error) = join_all(steps).await.into_iter().find_map(Result::err) {
-        logging::warn!(%error, "cannot reopen a shard after a failed or cancelled switch; retrying");
+        tracing::warn!(%error, "cannot reopen a shard after a failed or cancelled switch; retrying");
     }
 }
 
@@ -97,7 +97,7 @@ async fn fence_if_abandoned(node: &Node, state: &ClusterState) {
     }
 
     match plan.change(node, |state| state.fence_switch(number)).await {
-        Ok(_) => logging::warn!(%coordinator, "fenced a switch whose coordinator is down or late"),
-        Err(error) => logging::debug!(%error, "cannot fence the switch"),
+        Ok(_) => tracing::warn!(%coordinator, "fenced a switch whose coordinator is down or late"),
+        Err(error) => tracing::debug!(%error, "cannot fence the switch"),
     }
 }

@@ -78,7 +78,7 @@ impl WatchSet {
         }
 
         let (revision, _) = events.iter().next_back().expect("a batch has events");
-        logging::warn!(
+        tracing::warn!(
             "cancelled an etcd watch as compacted, because its events up to revision {revision} need {bytes} bytes of memory and the limit is {bytes_max}; delete fewer keys per request, or give this node more memory (kvstore.memory)"
         );
         self.remove(id);

@@ -153,7 +153,7 @@ impl Verifier<'_> {
 
         if confirmations >= quorum {
             for peer in dissenters {
-                logging::warn!(shard, %peer, "a replica differs from the majority, and is not copied");
+                tracing::warn!(shard, %peer, "a replica differs from the majority, and is not copied");
             }
             return Ok(());
         }
@@ -172,7 +172,7 @@ impl Verifier<'_> {
             "this replica of shard {shard} has other rows than {}; the copy is discarded, and restarts once a consistency check finds that the replicas agree",
             dissenters.join(" and ")
         );
-        logging::error!("{message}");
+        tracing::error!("{message}");
         self.record_mismatch(index, dissenters.len() >= quorum).await;
         Err(Error::new(Reason::Corruption, message))
     }
@@ -260,7 +260,7 @@ impl Verifier<'_> {
             Ok(())
         });
         if let Err(error) = Box::pin(recorded).await {
-            logging::warn!(%error, "cannot record the mismatch; the next attempt will find it again");
+            tracing::warn!(%error, "cannot record the mismatch; the next attempt will find it again");
         }
     }
 }
