@@ -16,33 +16,26 @@ COPY Cargo.toml Cargo.lock build.rs ./
 COPY proto proto
 COPY benches benches
 COPY tests tests
-COPY crates crates
 COPY clients/rust clients/rust
-COPY internal/config internal/config
-COPY internal/core internal/core
-COPY internal/encryption internal/encryption
-COPY internal/etcd-snapshot internal/etcd-snapshot
-COPY internal/histogram internal/histogram
-COPY internal/logging internal/logging
-COPY internal/net internal/net
-COPY internal/peers internal/peers
-COPY internal/admin/Cargo.toml internal/admin/
-COPY internal/api/Cargo.toml internal/api/
-COPY internal/backup/Cargo.toml internal/backup/
-COPY internal/cli/Cargo.toml internal/cli/
-COPY internal/cli-common/Cargo.toml internal/cli-common/
-COPY internal/connections/Cargo.toml internal/connections/
-COPY internal/db/Cargo.toml internal/db/
-COPY internal/monitoring/Cargo.toml internal/monitoring/
-COPY internal/server/Cargo.toml internal/server/
-COPY internal/simulator/Cargo.toml internal/simulator/
-COPY internal/transfer/Cargo.toml internal/transfer/
-RUN for crate in . internal/* tests/simulation; do [ -d $crate/src ] || echo $crate/src/lib.rs; done >empty-crates \
+COPY src/bench src/bench
+COPY src/config src/config
+COPY src/core src/core
+COPY src/encryption src/encryption
+COPY src/histogram src/histogram
+COPY src/json src/json
+COPY src/net src/net
+COPY src/storage src/storage
+COPY src/api/Cargo.toml src/api/
+COPY src/backup/Cargo.toml src/backup/
+COPY src/cli/Cargo.toml src/cli/
+COPY src/db/Cargo.toml src/db/
+COPY src/server/Cargo.toml src/server/
+COPY src/tools/Cargo.toml src/tools/
+RUN for crate in src/* tests/simulation tests/simulator; do [ -e $crate/lib.rs ] || echo $crate/lib.rs; done >empty-crates \
  && xargs -n 1 install -D -m 644 /dev/null <empty-crates \
  && echo 'fn main() {}' >src/main.rs \
  && cargo rustc --profile ${BUILD_PROFILE} --locked --bin kvstore -- -C target-feature=+crt-static
 COPY console/dist console/dist
-COPY internal internal
 COPY src src
 # COPY preserves modification times. Touch the sources, because cargo would consider the empty crates' build up to date
 # if they were older.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use kvstore_internal_core::cluster::{Member, NodeName, Placement, Topology, Zone};
+use kvstore_core::cluster::{Member, NodeName, Placement, Topology, Zone};
 
 const REPLICATION_FACTOR: u32 = 3;
 const VIRTUAL_NODES_PER_NODE: u32 = 150;

@@ -1,8 +1,8 @@
-//! The entry point of the `kvstore` binary. The command line is implemented in `kvstore_internal_cli::cli`.
+//! The entry point of the `kvstore` binary. The command line is implemented in `kvstore_cli`.
 
 use std::process::ExitCode;
 
-use kvstore_internal_monitoring::build_stamp::{self, BuildStamp};
+use kvstore_server::monitoring::build_stamp::{self, BuildStamp};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -20,7 +20,7 @@ fn main() -> ExitCode {
         rustc: env!("BUILD_RUSTC"),
         target: env!("BUILD_TARGET"),
     });
-    kvstore_internal_cli::cli::run()
+    kvstore_cli::run()
 }
 
 /// Configures mimalloc.
@@ -46,8 +46,7 @@ mod allocator {
     /// a concurrent free can stop all delayed purges until some thread exits (libmimalloc-sys 0.1.49).
     /// `scripts/small-node` checks the effect.
     pub(super) fn fit_to_available_memory() {
-        if kvstore_internal_config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES)
-        {
+        if kvstore_config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES) {
             // SAFETY: the function is not thread-safe, but no other thread is running yet.
             unsafe { mi_option_set_default(PURGE_DELAY, 0) };
         }

@@ -1,7 +1,7 @@
 //! Checks repository conventions that the compiler does not enforce.
 //!
 //! * Every source file starts with a `//!` comment that states its purpose.
-//! * A module imports only modules of lower rank. The compiler enforces this between crates, and
+//! * A module imports only modules of lower layers. The compiler enforces this between crates, and
 //!   this test within each crate.
 //! * The storage layer uses no async runtime, only the outer modules use gRPC, and only `net` opens
 //!   connections.
@@ -17,99 +17,39 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The sources of the crates whose top-level modules are layers.
-const SOURCES: [&str; 6] = [
-    "crates/storage/src",
-    "internal/cli/src",
-    "internal/core/src",
-    "internal/db/src",
-    "internal/net/src",
-    "internal/server/src",
+/// The crates whose top-level modules are layers, each with its layers from the lowest to the highest.
+/// A module may import only the modules of lower layers.
+const LAYERS: [(&str, &[&[&str]]); 3] = [
+    ("storage", &[&["util"], &["wal"], &["engine"], &["fuzzing"], &["benches"]]),
+    (
+        "core",
+        &[
+            &["operations"],
+            &["types", "telemetry"],
+            &["cluster"],
+            &["command", "error"],
+            &["access", "ticket"],
+        ],
+    ),
+    (
+        "db",
+        &[
+            &["tasks", "test_mode"],
+            &["injected_bugs"],
+            &["budget", "state_machine"],
+            &["raft"],
+            &["node"],
+            &["shard"],
+            &["router"],
+        ],
+    ),
 ];
 
-/// The sources of the crates that are one layer, which has the name of the crate's directory.
-const SINGLE_MODULE_CRATES: [&str; 16] = [
-    "crates/bench/src",
-    "crates/json/src",
-    "internal/admin/src",
-    "internal/api/src",
-    "internal/backup/src",
-    "internal/cli-common/src",
-    "internal/config/src",
-    "internal/connections/src",
-    "internal/encryption/src",
-    "internal/etcd-snapshot/src",
-    "internal/histogram/src",
-    "internal/monitoring/src",
-    "internal/peers/src",
-    "internal/simulator/src",
-    "internal/transfer/src",
-    "tests/simulation/src",
-];
+/// The paths in `src/` that use no async runtime.
+const SYNCHRONOUS: [&str; 4] = ["json/", "storage/", "core/command", "core/access"];
 
-/// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
-/// `lib.rs` is exempt.
-const RANKS: [(&str, u32); 41] = [
-    ("etcd-snapshot", 0),
-    ("histogram", 0),
-    ("tasks", 0),
-    ("test_mode", 0),
-    ("util", 0),
-    ("proto", 0),
-    ("json", 0),
-    ("operations", 0),
-    ("types", 1),
-    ("telemetry", 1),
-    ("wal", 1),
-    ("injected_bugs", 1),
-    ("storage", 2),
-    ("encryption", 3),
-    ("fuzzing", 3),
-    ("command", 3),
-    ("cluster", 2),
-    ("error", 3),
-    ("config", 3),
-    ("net", 3),
-    ("access", 4),
-    ("budget", 4),
-    ("peers", 4),
-    ("state_machine", 4),
-    ("ticket", 4),
-    ("raft", 5),
-    ("node", 6),
-    ("shard", 7),
-    ("simulator", 7),
-    ("router", 8),
-    ("backup", 9),
-    ("api", 10),
-    ("admin", 11),
-    ("connections", 11),
-    ("monitoring", 12),
-    ("server", 13),
-    ("simulation", 13),
-    ("bench", 14),
-    ("cli-common", 15),
-    ("transfer", 16),
-    ("cli", 17),
-];
-
-/// Synchronous modules: they use no async runtime.
-const SYNCHRONOUS: [&str; 7] = ["util", "json", "wal", "storage", "fuzzing", "command", "access"];
-
-/// The only modules that may mention gRPC.
-const KNOW_GRPC: [&str; 11] = [
-    "proto",
-    "api",
-    "admin",
-    "connections",
-    "server",
-    "simulation",
-    "net",
-    "peers",
-    "bench",
-    "transfer",
-    "cli",
-];
+/// The only paths in `src/` that may mention gRPC.
+const KNOW_GRPC: [&str; 6] = ["api/", "bench/", "cli/", "net/", "server/", "tools/"];
 
 /// Source code fragments that indicate that a line opens a network connection.
 const CONNECTS: [&str; 4] =
@@ -125,35 +65,37 @@ const BYPASSES_ENCRYPTION: [&str; 6] = [
     "tempfile::tempfile",
 ];
 
-/// The paths in `internal/` that may bypass it.
-const MAY_BYPASS_ENCRYPTION: [&str; 12] = [
-    // The encryption itself.
+/// The paths in `src/` that may bypass it.
+const MAY_BYPASS_ENCRYPTION: [&str; 14] = [
+    // The file systems and the encryption themselves.
+    "storage/",
     "encryption/",
-    "server/src/server/encryption",
-    // Backup targets have their own encryption, and the released functions for copies take no key.
-    "backup/src/target",
-    "backup/src/copy",
+    "server/encryption",
+    // Backup targets have their own encryption, and a node copy takes the files as they are.
+    "backup/target",
+    "backup/copy",
     // These read `identity.json`, the cluster secret and `security.state`, or only list files.
-    "connections/src/tls/saved_state.rs",
-    "server/src/server/full_disk.rs",
-    "server/src/server/etcd.rs",
-    "server/src/server/secret_file.rs",
+    "api/connections/tls/saved_state.rs",
+    "server/full_disk.rs",
+    "server/etcd.rs",
+    "server/secret_file.rs",
     // These write the user's own input or export, and logs.
-    "transfer/src/batch/input.rs",
-    "transfer/src/table/writer.rs",
-    "cli/src/cli/dev.rs",
-    "cli/src/cli/test_server.rs",
+    "bench/",
+    "tools/batch/input.rs",
+    "tools/table/writer.rs",
+    "cli/dev.rs",
+    "cli/test_server.rs",
 ];
 
 #[test]
 fn sources_follow_the_conventions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut findings = Vec::new();
-    for source in SOURCES.into_iter().chain(SINGLE_MODULE_CRATES) {
+    for source in ["src", "tests/simulation", "tests/simulator"] {
         for path in rust_files(&root.join(source)) {
             let relative = path.strip_prefix(root).expect("it was found there");
             let text = fs::read_to_string(&path).expect("a source file is text");
-            check(relative, &text, &mut findings);
+            check(relative.to_str().expect("a UTF-8 path"), &text, &mut findings);
         }
     }
     assert!(findings.is_empty(), "{} findings:\n{}", findings.len(), findings.join("\n"));
@@ -163,48 +105,30 @@ fn sources_follow_the_conventions() {
 fn convention_violations_are_detected() {
     let broken = |file: &str, text: &str| {
         let mut findings = Vec::new();
-        check(Path::new(file), text, &mut findings);
+        check(file, text, &mut findings);
         findings.len()
     };
+    assert_eq!(broken("src/db/shard/mod.rs", "//! A shard.\nuse crate::raft::Replica;\n"), 0);
+    assert_eq!(broken("src/db/shard/mod.rs", "use std::fmt;\n"), 1);
+    assert_eq!(broken("src/db/shard/mod.rs", "//! A shard.\nuse crate::router::Router;\n"), 1);
     assert_eq!(
-        broken("internal/db/src/shard/mod.rs", "//! A shard.\nuse crate::storage::Error;\n"),
-        0
-    );
-    assert_eq!(broken("internal/db/src/shard/mod.rs", "use std::fmt;\n"), 1);
-    assert_eq!(
-        broken("internal/db/src/shard/mod.rs", "//! A shard.\nuse crate::router::Router;\n"),
+        broken("src/db/shard/mod.rs", "//! A shard.\nfn f(r: crate::router::Router) {}\n"),
         1
     );
-    assert_eq!(
-        broken("internal/db/src/shard/mod.rs", "//! A shard.\nfn f(r: crate::router::Router) {}\n"),
-        1
-    );
-    assert_eq!(
-        broken("internal/db/src/shard/mod.rs", "//! A shard.\nuse crate::{api, error};\n"),
-        1
-    );
-    assert_eq!(
-        broken("internal/db/src/router/mod.rs", "//! Routes.\nuse crate::backup::create;\n"),
-        1
-    );
-    assert_eq!(
-        broken("crates/storage/src/storage/mod.rs", "//! Engines.\nuse tokio::sync::Mutex;\n"),
-        1
-    );
-    assert_eq!(
-        broken("internal/db/src/shard/mod.rs", "//! A shard.\nfn f() -> tonic::Status {}\n"),
-        1
-    );
-    assert_eq!(broken("internal/api/src/http.rs", "//! API.\nlet s = TcpStream::connect(a);\n"), 1);
-    assert_eq!(broken("internal/db/src/lost/mod.rs", "//! Not in the table.\n"), 1);
-    assert_eq!(broken("internal/db/src/shard/mod.rs", "//! A shard.\nf(&RealFileSystem);\n"), 1);
-    let storage = |text: &str| broken("crates/storage/src/wal/mod.rs", text);
+    assert_eq!(broken("src/db/shard/mod.rs", "//! A shard.\nuse crate::{raft, router};\n"), 1);
+    assert_eq!(broken("src/db/raft/mod.rs", "//! Raft.\nuse crate::node::Node;\n"), 1);
+    assert_eq!(broken("src/storage/engine/mod.rs", "//! Engines.\nuse tokio::sync::Mutex;\n"), 1);
+    assert_eq!(broken("src/db/shard/mod.rs", "//! A shard.\nfn f() -> tonic::Status {}\n"), 1);
+    assert_eq!(broken("src/api/http.rs", "//! API.\nlet s = TcpStream::connect(a);\n"), 1);
+    assert_eq!(broken("src/db/lost/mod.rs", "//! Not in the table.\n"), 1);
+    assert_eq!(broken("src/db/shard/mod.rs", "//! A shard.\nf(&RealFileSystem);\n"), 1);
+    let storage = |text: &str| broken("src/storage/wal/mod.rs", text);
     assert_eq!(storage("//! A log.\nuse crate::util::time::Clock;\n"), 0);
-    assert_eq!(storage("//! A log.\nuse crate::storage::Error;\n"), 1);
-    assert_eq!(broken("internal/config/src/yaml.rs", "//! YAML.\nuse tonic::Status;\n"), 1);
+    assert_eq!(storage("//! A log.\nuse crate::engine::Error;\n"), 1);
+    assert_eq!(broken("src/config/yaml.rs", "//! YAML.\nuse tonic::Status;\n"), 1);
 }
 
-/// Applications build the client without the server. Its modules have no ranks.
+/// Applications build the client without the server.
 #[test]
 fn rust_client_is_self_contained_and_documented() {
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/rust");
@@ -312,56 +236,52 @@ fn rust_files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn rank(module: &str) -> Option<u32> {
-    RANKS.iter().find(|(name, _)| *name == module).map(|(_, rank)| *rank)
-}
-
-fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
-    let mut find = |line: usize, what: String| {
-        findings.push(format!("{}:{line}: {what}", file.display()));
-    };
+fn check(file: &str, text: &str, findings: &mut Vec<String>) {
+    let mut find = |line: usize, what: &str| findings.push(format!("{file}:{line}: {what}"));
     if !text.starts_with("//!") {
-        find(1, "does not open with //!".to_owned());
+        find(1, "does not open with //!");
     }
-    let has_layers = SOURCES.into_iter().any(|source| file.starts_with(source));
-    let module = file.iter().nth(if has_layers { 3 } else { 1 });
-    let module = module.and_then(|part| part.to_str()).expect("a relative path");
-    let module = module.trim_end_matches(".rs");
-    if module == "lib" {
+
+    let path = file.strip_prefix("src/");
+    let is_in =
+        |paths: &[&str]| path.is_some_and(|path| paths.iter().any(|it| path.starts_with(it)));
+    let mut parts = path.unwrap_or_default().trim_end_matches(".rs").split('/');
+    let (package, module) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let layers = LAYERS.iter().find(|(name, _)| *name == package && module != "lib");
+    let rank = |name: &str| layers?.1.iter().position(|layer| layer.contains(&name));
+    if layers.is_some() && rank(module).is_none() {
+        find(1, &format!("module {module} has no layer in tests/tidy.rs"));
         return;
     }
-    let Some(own) = rank(module) else {
-        find(1, format!("module {module} has no rank in tests/tidy.rs"));
-        return;
-    };
+
+    let may_bypass = path.is_none() || file.contains("tests") || is_in(&MAY_BYPASS_ENCRYPTION);
+    let may_connect = is_in(&["net/"]) && !is_in(&["net/peers/"]);
     let tests_start = text.lines().take_while(|line| *line != "mod tests {").count();
-    for (number, line) in text.lines().enumerate().map(|(index, line)| (index + 1, line)) {
+    for (number, line) in (1..).zip(text.lines()) {
         let code = line.split("//").next().unwrap_or_default();
+        let mentions = |fragments: &[&str]| fragments.iter().any(|it| code.contains(it));
+
         for imported in imported_modules(code) {
-            if has_layers && imported != module && rank(&imported).is_some_and(|rank| rank >= own) {
-                find(number, format!("{module} imports {imported}, which is not below it"));
+            if imported != module && rank(&imported).is_some_and(|it| Some(it) >= rank(module)) {
+                find(number, &format!("{module} imports {imported}, which is not below it"));
             }
         }
-        if SYNCHRONOUS.contains(&module) && code.contains("tokio::") {
-            find(number, format!("{module} is synchronous and mentions tokio"));
+        if is_in(&SYNCHRONOUS) && mentions(&["tokio::"]) {
+            find(number, "is synchronous and mentions tokio");
         }
-        if !KNOW_GRPC.contains(&module) && code.contains("tonic::") {
-            find(number, format!("{module} mentions tonic"));
+        if path.is_some() && !is_in(&KNOW_GRPC) && mentions(&["tonic::"]) {
+            find(number, "mentions tonic");
         }
-        if number <= tests_start && bypasses_encryption(file, code) {
-            find(
-                number,
-                "bypasses encryption; use the node's or the scratch file system".to_owned(),
-            );
+        if !may_bypass && number <= tests_start && mentions(&BYPASSES_ENCRYPTION) {
+            find(number, "bypasses encryption; use the node's or the scratch file system");
         }
-        if module != "net" && CONNECTS.iter().any(|connect| code.contains(connect)) {
-            find(number, "opens a connection; only net does".to_owned());
+        if !may_connect && mentions(&CONNECTS) {
+            find(number, "opens a connection; only net does");
         }
     }
 }
 
-/// Returns the modules that a line of code names after `crate::` or after the storage crate's name,
-/// including those in a `{...}` list.
+/// Returns the modules that a line of code names after `crate::`, including those in a `{...}` list.
 fn imported_modules(code: &str) -> Vec<String> {
     let word = |text: &str| {
         let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -369,7 +289,7 @@ fn imported_modules(code: &str) -> Vec<String> {
     };
     let mut found = Vec::new();
     let after = |path| code.match_indices(path).map(|(at, path)| &code[at + path.len()..]);
-    for rest in after("crate::").chain(after("kvstore_storage::")) {
+    for rest in after("crate::") {
         if let Some(list) = rest.strip_prefix('{') {
             found.extend(list.split(',').map(|item| word(item.trim_start())));
         } else {
@@ -377,13 +297,4 @@ fn imported_modules(code: &str) -> Vec<String> {
         }
     }
     found
-}
-
-fn bypasses_encryption(file: &Path, code: &str) -> bool {
-    let Some(path) = file.to_str().and_then(|path| path.strip_prefix("internal/")) else {
-        return false;
-    };
-    let is_exempt =
-        path.contains("tests") || MAY_BYPASS_ENCRYPTION.iter().any(|it| path.starts_with(it));
-    !is_exempt && BYPASSES_ENCRYPTION.iter().any(|fragment| code.contains(fragment))
 }

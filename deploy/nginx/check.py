@@ -18,7 +18,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).parents[1]))
 from nodes import ANSWER_SECONDS, ANSWERS, DEGRADED, GOES_AWAY, LOSES_RACES, REFUSES, START_SECONDS, Node, ask, ask_together, free_ports, listens, reason
 
 CONFIGURATION = pathlib.Path(__file__).with_name("nginx.conf")
-KEYS = pathlib.Path(__file__).parents[2] / "internal/config/src/table/serving.rs"
+KEYS = pathlib.Path(__file__).parents[2] / "src/config/table/serving.rs"
 # Rounds enough for every node to be first in turn, for each worker.
 REQUESTS = 12
 # Idle times are tried this much faster than they are configured.

@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_api::fuzzing::access_document`.
+//! Fuzz target for `kvstore_api::fuzzing::access_document`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_api::fuzzing::access_document(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_api::fuzzing::access_document(data));

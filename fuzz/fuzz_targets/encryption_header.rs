@@ -2,7 +2,7 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    if let Ok(Some(header)) = kvstore_internal_encryption::Header::decode(data) {
+    if let Ok(Some(header)) = kvstore_encryption::Header::decode(data) {
         assert!(data.starts_with(&header.encode()));
     }
 });

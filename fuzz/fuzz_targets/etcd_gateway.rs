@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_api::fuzzing::etcd_gateway`.
+//! Fuzz target for `kvstore_api::fuzzing::etcd_gateway`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_api::fuzzing::etcd_gateway(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_api::fuzzing::etcd_gateway(data));

@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_api::fuzzing::etcd_txn`.
+//! Fuzz target for `kvstore_api::fuzzing::etcd_txn`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_api::fuzzing::etcd_txn(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_api::fuzzing::etcd_txn(data));

@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_cli::cli::fuzz_field_syntax`.
+//! Fuzz target for `kvstore_cli::fuzz_field_syntax`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_cli::cli::fuzz_field_syntax(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_cli::fuzz_field_syntax(data));

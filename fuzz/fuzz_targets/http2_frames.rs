@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_connections::connection::http2_frames`.
+//! Fuzz target for `kvstore_api::connections::connection::http2_frames`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_connections::connection::http2_frames(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_api::connections::connection::http2_frames(data));

@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_api::fuzzing::issuer_keys`.
+//! Fuzz target for `kvstore_api::fuzzing::issuer_keys`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_api::fuzzing::issuer_keys(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_api::fuzzing::issuer_keys(data));

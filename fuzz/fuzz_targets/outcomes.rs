@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_db::raft::fuzzing::outcomes`.
+//! Fuzz target for `kvstore_db::raft::fuzzing::outcomes`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_db::raft::fuzzing::outcomes(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_db::raft::fuzzing::outcomes(data));

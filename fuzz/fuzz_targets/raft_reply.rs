@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_db::raft::fuzzing::raft_reply`.
+//! Fuzz target for `kvstore_db::raft::fuzzing::raft_reply`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_db::raft::fuzzing::raft_reply(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_db::raft::fuzzing::raft_reply(data));

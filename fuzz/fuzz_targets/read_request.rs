@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_db::router::fuzzing::read_request`.
+//! Fuzz target for `kvstore_db::router::fuzzing::read_request`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_db::router::fuzzing::read_request(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_db::router::fuzzing::read_request(data));

@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_db::router::fuzzing::resharding_message`.
+//! Fuzz target for `kvstore_db::router::fuzzing::resharding_message`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_db::router::fuzzing::resharding_message(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_db::router::fuzzing::resharding_message(data));

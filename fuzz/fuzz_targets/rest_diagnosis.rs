@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_api::fuzzing::rest_diagnosis`.
+//! Fuzz target for `kvstore_api::fuzzing::rest_diagnosis`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_api::fuzzing::rest_diagnosis(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_api::fuzzing::rest_diagnosis(data));

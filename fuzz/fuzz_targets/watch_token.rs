@@ -1,4 +1,4 @@
-//! Fuzz target for `kvstore_internal_db::router::fuzzing::watch_token`.
+//! Fuzz target for `kvstore_db::router::fuzzing::watch_token`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_internal_db::router::fuzzing::watch_token(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| kvstore_db::router::fuzzing::watch_token(data));

@@ -12,12 +12,11 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use kvstore_core::telemetry::Subject;
+use kvstore_net::proto::v1::{Activity, GetActivityResponse};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh64::xxh64;
-
-use crate::proto::v1::{Activity, GetActivityResponse};
-use crate::telemetry::Subject;
 
 /// A report covers the current window and the one before it.
 const WINDOW: Duration = Duration::from_secs(10);

@@ -6,6 +6,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::{Extensions, HeaderMap};
+use kvstore_core::access::{Caller, Connection};
+use kvstore_core::error::Result;
+use kvstore_core::types::{RequestId, RequestLimits};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
@@ -14,9 +17,6 @@ use super::admin::preconditions::Precondition;
 use super::kv::validate;
 use super::memory::CallMemory;
 use super::middleware::audit::AuditedCall;
-use crate::access::{Caller, Connection};
-use crate::error::Result;
-use crate::types::{RequestId, RequestLimits};
 
 /// The header that carries a deadline, in gRPC and in REST alike.
 const TIMEOUT_HEADER: &str = "grpc-timeout";

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Extensions;
+use kvstore_core::access::PROOF;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::tasks::spawn;
+use kvstore_storage::util::time::Timestamp;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::ClientConnection;
-use crate::access::PROOF;
-use crate::error::{Error, Reason, Result};
-use crate::tasks::spawn;
-use crate::util::time::Timestamp;
 
 /// The error metadata field that names the setting which requires a certificate.
 pub(super) const REQUIRED_BY: &str = "required_by";

@@ -2,8 +2,9 @@
 
 use std::io::{self, Read};
 
+use kvstore_core::error::{Error, Reason, Result};
+
 use super::memory::CallMemory;
-use crate::error::{Error, Reason, Result};
 
 /// Base-2 logarithm of the largest accepted zstd window, 8 MiB. The zstd specification recommends
 /// that decoders support this size, and only the "ultra" compression levels exceed it. Without the

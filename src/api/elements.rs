@@ -3,11 +3,11 @@
 //! An empty element takes two or three bytes on the wire, but about a hundred when decoded. The
 //! size limit alone would thus let one request allocate fifty times its size.
 
+use kvstore_core::error::Result;
+use kvstore_core::types::RequestLimits;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::kv::validate;
-use crate::error::Result;
-use crate::types::RequestLimits;
 
 /// A request is rejected before decoding only if its element count exceeds both this value and
 /// twice the batch limit. The margin allows for fields other than batch entries, and lets
@@ -87,12 +87,12 @@ pub(super) fn check(elements: usize, limits: &RequestLimits) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::v1::session_request::Operation;
+    use kvstore_net::proto::v1::{RenewLeasesRequest, SessionRequest, TxnRequest};
     use proptest::prelude::*;
     use prost::Message as _;
 
     use super::*;
-    use crate::proto::v1::session_request::Operation;
-    use crate::proto::v1::{RenewLeasesRequest, SessionRequest, TxnRequest};
 
     fn entries(txn: &TxnRequest) -> usize {
         txn.conditions.len() + txn.operations.len() + txn.otherwise.len()

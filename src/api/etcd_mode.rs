@@ -3,11 +3,12 @@
 //! The API exists before the node has joined its cluster, and a joining node may inherit the mode
 //! from that cluster. The mode is therefore entered once, at any time, and never left.
 
+use kvstore_config::EtcdSettings;
+use kvstore_core::cluster::{Incarnation, NodeName, NodeRecord};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::RequestLimits;
+
 use super::Api;
-use crate::cluster::{Incarnation, NodeName, NodeRecord};
-use crate::config::EtcdSettings;
-use crate::error::{Error, Reason, Result};
-use crate::types::RequestLimits;
 
 /// What changes when the API enters etcd mode.
 pub(super) struct EtcdMode {

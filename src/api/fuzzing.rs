@@ -10,21 +10,21 @@ use std::sync::LazyLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
+use kvstore_core::access::{
+    ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Permission, Secrets, Token,
+    TokenHash, allow, make_proof,
+};
+use kvstore_net::tls::{
+    ClusterSecrets, InheritedSecurity, common_name, count_revocation_lists, describe_certificate,
+    facts, is_version1, read_password,
+};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use rustls::pki_types::CertificateDer;
 
 pub use super::etcd::gateway::fuzzing::etcd_gateway;
 pub use super::etcd::txn_limits::etcd_txn;
 use super::middleware::auth::secret;
 pub use super::rest::fuzzing::rest_diagnosis;
-use crate::access::{
-    ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Permission, Secrets, Token,
-    TokenHash, allow, make_proof,
-};
-use crate::net::tls::{
-    ClusterSecrets, InheritedSecurity, common_name, count_revocation_lists, describe_certificate,
-    facts, is_version1, read_password,
-};
-use crate::util::time::{Clock as _, SystemClock};
 
 /// A fuzz target.
 pub type Target = fn(&[u8]);
@@ -166,12 +166,12 @@ static ACCESS: LazyLock<Access> = LazyLock::new(|| {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::access::{CertificateId, ChangeRecord, Revocation, Role, UserChange};
+    use kvstore_net::tls::{Authority, Subject};
     use kvstore_storage::fuzzing::seeds::{run_mutations, run_sample, run_seeds};
     use rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::access::{CertificateId, ChangeRecord, Revocation, Role, UserChange};
-    use crate::net::tls::{Authority, Subject};
 
     fn documents() -> Vec<Vec<u8>> {
         let mut document = Document::default();

@@ -8,6 +8,8 @@ use axum::Router;
 use axum::response::IntoResponse as _;
 use axum::routing::get;
 use http::{HeaderName, HeaderValue, Method, header};
+use kvstore_config as config;
+use kvstore_net::proto::OPENAPI;
 use tonic::service::Routes;
 use tonic_web::GrpcWebLayer;
 use tower::Layer as _;
@@ -20,12 +22,9 @@ use super::middleware::cross_origin::{OriginPolicy, OriginService};
 use super::middleware::epoch::EPOCH_HEADER;
 use super::middleware::event_source::EventSourceRetry;
 use super::middleware::trace::{TRACE_PARENT, TRACE_STATE};
-use super::rest::Rest;
-use super::rest::console;
 use super::rest::sse::LAST_EVENT_ID;
-use crate::config;
+use super::rest::{Rest, console};
 use crate::lock_ttl;
-use crate::proto::OPENAPI;
 
 /// How long a browser may cache a preflight response.
 const PREFLIGHT_KEPT: Duration = Duration::from_hours(1);

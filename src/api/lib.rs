@@ -14,7 +14,7 @@
 //! * `traffic_gate`: rejects key/value calls while the node is degraded.
 //! * `middleware`: tracing, authentication and admission control, which run before all handlers.
 //!
-//! Each operation calls [`allow`](crate::access::allow), and can access the router only with the
+//! Each operation calls [`allow`](kvstore_core::access::allow), and can access the router only with the
 //! grant that it returns.
 //!
 //! Both transports read the deadline from `grpc-timeout` and cap it at
@@ -30,10 +30,12 @@ mod activity;
 pub mod admin;
 pub mod call;
 mod client_certificate;
+pub mod connections;
 mod decompress;
 mod elements;
 pub mod etcd;
 mod etcd_mode;
+pub mod etcd_snapshot;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 pub mod grpc;
@@ -49,7 +51,7 @@ pub mod rest;
 pub mod status;
 mod subject;
 #[cfg(test)]
-#[path = "../../../crates/storage/src/storage/lsm/testing.rs"]
+#[path = "../storage/engine/lsm/testing.rs"]
 mod test_allocator;
 mod traffic_gate;
 
@@ -58,23 +60,22 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
-use kvstore_internal_backup as backup;
-use kvstore_internal_config as config;
-use kvstore_internal_core::{access, cluster, command, error, telemetry, ticket, types};
-use kvstore_internal_db::{budget, injected_bugs, node, raft, router, shard, state_machine, tasks};
-use kvstore_internal_net::{net, proto};
-use kvstore_storage::{storage, util};
+use kvstore_core::access::{Access, Caller, Grant, Protected};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::{Metrics, SlowList};
+use kvstore_core::types::RequestLimits;
+use kvstore_db::budget::Budget;
+use kvstore_db::node::events::EventQueue;
+use kvstore_db::router::Router;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tokio_util::sync::CancellationToken;
 
 pub use self::admin::certificates::certificate_id;
 pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
-pub use self::admin::member::Member;
-pub use self::admin::member::SPLITTING;
+pub use self::admin::member::{Member, SPLITTING};
 pub use self::client_certificate::{CertificateExpiry, ClientCertificate};
-pub use self::etcd::EtcdPort;
-pub use self::etcd::etcd_value;
-pub use self::etcd::hash_password;
 pub use self::etcd::paths::{ETCD_STREAM_WINDOW, is_etcd_path, is_waiting as is_etcd_stream};
+pub use self::etcd::{EtcdPort, etcd_value, hash_password};
 pub use self::grpc::buffers::ResponseStream;
 pub use self::grpc::direct::DirectRoute;
 pub use self::grpc::routes::kv_service;
@@ -91,14 +92,6 @@ pub use self::middleware::trace::TraceLayer;
 pub use self::rest::decode::{errors::timestamp_hint, parse_txn};
 pub use self::status::codes;
 pub use self::traffic_gate::TrafficGate;
-use crate::access::{Access, Caller, Grant, Protected};
-use crate::budget::Budget;
-use crate::error::{Error, Reason, Result};
-use crate::node::events::EventQueue;
-use crate::router::Router;
-use crate::telemetry::{Metrics, SlowList};
-use crate::types::RequestLimits;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// The REST path that stores plain JSON documents. Error messages refer to it.
 pub(crate) const DOCUMENT_PATH: &str = "/api/v1/json/{key}";
@@ -110,7 +103,7 @@ pub struct NodeContext {
     /// When the node started.
     pub started: tokio::time::Instant,
     /// The storage environment shared by all shards, for size statistics.
-    pub environment: Arc<dyn crate::storage::Environment>,
+    pub environment: Arc<dyn kvstore_storage::engine::Environment>,
     /// The data directory, or `None` if the node stores nothing on disk.
     pub data: Option<std::path::PathBuf>,
     /// The users of the cluster.
@@ -124,7 +117,7 @@ pub struct NodeContext {
 impl NodeContext {
     /// Returns the disk usage of the data directory. Performs blocking I/O.
     pub fn disk_bytes(&self) -> u64 {
-        self.data.as_deref().map_or(0, crate::util::fs::disk_usage)
+        self.data.as_deref().map_or(0, kvstore_storage::util::fs::disk_usage)
     }
 }
 

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use http::Extensions;
+use kvstore_core::error::Result;
+use kvstore_db::budget::{Account, Charge, LargeRead, LargeReadPermit, Share};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
-
-use crate::budget::{Account, Charge, LargeRead, LargeReadPermit, Share};
-use crate::error::Result;
 
 /// The base amount of memory that is counted for every call. It covers the task, the HTTP/2 stream,
 /// and a request and a response of up to [`COVERED_BYTES`] each, so that a small call needs only

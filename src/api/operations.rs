@@ -1,13 +1,13 @@
-//! Connects the unary rows of the [operation table](kvstore_internal_core::operations) to their handlers, so
+//! Connects the unary rows of the [operation table](kvstore_core::operations) to their handlers, so
 //! that a transport can serve all of them with one generic function.
 
+use kvstore_core::error::Result;
+use kvstore_net::proto::v1;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Api;
 use super::call::Call;
-use crate::error::Result;
-use crate::proto::v1;
 
 /// The request message of a unary operation.
 pub trait Unary: prost::Message + Default + DeserializeOwned + 'static {
@@ -47,4 +47,4 @@ macro_rules! connect_handlers {
     };
 }
 
-kvstore_internal_core::operation_table!(connect_handlers);
+kvstore_core::operation_table!(connect_handlers);

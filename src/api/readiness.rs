@@ -9,14 +9,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kvstore_core::cluster::{ClusterState, NodeName, Shard as ShardPlaces};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::Node;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::raft::{CatchUp, Leadership, Replica};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::cluster::{ClusterState, NodeName, Shard as ShardPlaces};
-use crate::injected_bugs::{self, Bug};
-use crate::node::Node;
-use crate::raft::types::GroupId;
-use crate::raft::{CatchUp, Leadership, Replica};
 
 /// The message that explains why a node is not ready when all its shards are corrupt.
 pub const DAMAGED: &str =

@@ -25,16 +25,15 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use http::StatusCode;
+use kvstore_core::access::KEY_HASH;
+use kvstore_core::error::{Cause, Error, Kind, Reason};
+use kvstore_core::telemetry::traces::{TraceId, current};
 use prost::Message;
 use rest_over_grpc::handling;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tonic::Code;
 use tonic_types::{ErrorDetails, StatusExt};
-
-use crate::access::KEY_HASH;
-use crate::error::{Cause, Error, Kind, Reason};
-use crate::telemetry::traces::{TraceId, current};
 
 /// `ErrorInfo.domain` of every error of this server.
 pub(super) const DOMAIN: &str = "kvstore";
@@ -200,8 +199,9 @@ pub(super) fn of_transport(status: tonic::Status, request_bytes_max: usize) -> t
 mod tests {
     use std::time::Duration;
 
+    use kvstore_core::telemetry::traces::current::Call;
+
     use super::*;
-    use crate::telemetry::traces::current::Call;
 
     #[test]
     fn errors_have_the_id_of_their_call_in_both_forms() {
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn corruption_details_are_hidden_from_clients() {
-        let storage = crate::storage::Error::corruption("/data/secret", 7, "bad checksum");
+        let storage = kvstore_storage::engine::Error::corruption("/data/secret", 7, "bad checksum");
         let status = to_tonic(&Error::from(storage));
         assert_eq!(status.code(), Code::DataLoss);
         assert!(!status.message().contains("secret"));

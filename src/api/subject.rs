@@ -1,8 +1,9 @@
 //! Describes a call for the slow request log and the activity samples, without allocating.
 
+use kvstore_core::access::{Caller, SharedIdentity};
+use kvstore_core::telemetry::Subject;
+
 use super::call::Call;
-use crate::access::{Caller, SharedIdentity};
-use crate::telemetry::Subject;
 
 /// The keys and the user of a call.
 pub(super) struct CallSubject {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::injected_bugs::{self, Bug};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Api;
-use crate::error::{Error, Reason, Result};
-use crate::injected_bugs::{self, Bug};
 
 /// How often the gate is compared with the node's health.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

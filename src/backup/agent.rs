@@ -16,6 +16,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::node::{Admission, Node, PAUSE_MAX, pause_writes};
+use kvstore_db::raft::Replica;
+use kvstore_db::raft::blocking::{blocking, wait_while};
+use kvstore_db::raft::files::remove_files;
+use kvstore_db::raft::types::{GroupId, ReplicaId};
+use kvstore_db::state_machine::copied_leases::has_leases;
+use kvstore_db::state_machine::etcd::replay::staged_revisions;
+use kvstore_db::state_machine::leases::rows::lease_count;
+use kvstore_db::state_machine::record::{DOCUMENT, DOCUMENTS_END};
+use kvstore_db::tasks::spawn;
+use kvstore_net::peers::RequestHandler;
+use kvstore_storage::engine::{self, Direction, KeyRange, check_table, checkpoint_files};
+use kvstore_storage::util::fs::FileSystem;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -31,22 +47,6 @@ use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, t
 use super::target::is_name;
 use super::target_check::PROBE_TIMEOUT;
 use super::throttle::Throttle;
-use crate::cluster::{Capability, NodeName, VersionGate as _};
-use crate::error::{Error, Reason, Result};
-use crate::node::{Admission, Node, PAUSE_MAX, pause_writes};
-use crate::peers::RequestHandler;
-use crate::raft::Replica;
-use crate::raft::blocking::{blocking, wait_while};
-use crate::raft::files::remove_files;
-use crate::raft::types::{GroupId, ReplicaId};
-use crate::state_machine::copied_leases::has_leases;
-use crate::state_machine::etcd::replay::staged_revisions;
-use crate::state_machine::leases::rows::lease_count;
-use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
-use crate::storage::{self, Direction, KeyRange, check_table, checkpoint_files};
-use crate::tasks::spawn;
-use crate::types::ShardId;
-use crate::util::fs::FileSystem;
 
 /// Bytes of a file that are read at a time.
 pub const PART_BYTES: usize = 1 << 20;
@@ -560,7 +560,7 @@ impl Agent {
         let replicated = self.route(shard)?.replicas().values().any(|node| node != local.name());
         let corrupt = match blocking(|| check_table(fs, &directory.join(file), uid)) {
             Ok(()) => false,
-            Err(storage::Error::Corruption { offset, detail, .. }) => {
+            Err(engine::Error::Corruption { offset, detail, .. }) => {
                 let what =
                     format!("a backup found corruption in {file} at offset {offset}: {detail}");
                 local.record_corruption(GroupId(shard), replica, what);

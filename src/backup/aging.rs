@@ -1,7 +1,8 @@
 //! Decides whether the time since a backup counts against the TTLs that a restore brings back.
 
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+
 use super::VerifiedBackup;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// How a restore treats remaining TTLs.
 #[derive(Debug, Clone, Copy)]

@@ -11,6 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::stream::{self, StreamExt as _};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use kvstore_core::error::Result;
+use kvstore_net::proto::admin::StoredBackup;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -19,8 +21,6 @@ use super::job::seconds;
 use super::manifest::{BackupManifest, path_of};
 use super::node_target::{TargetSettings, on_thread, unusable};
 use super::target::{BackupTarget, Depth, NAME_FORMAT, Retries, StoredFile};
-use crate::error::Result;
-use crate::proto::admin::StoredBackup;
 
 /// How long a listing, or the failure to list, is reused.
 const MAX_AGE: Duration = Duration::from_secs(10);

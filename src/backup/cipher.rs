@@ -16,9 +16,8 @@ use std::path::Path;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
-use encryption::{KEY_BYTES, read_key_file};
-
-use crate::error::{Error, Reason, Result};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_encryption::{KEY_BYTES, read_key_file};
 
 pub(super) const MAGIC: &[u8; 8] = b"KVBACKUP";
 

@@ -16,13 +16,13 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::key_hash;
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::manifest::path_of;
 use super::target::{BackupTarget, Fault};
-use crate::cluster::key_hash;
-use crate::error::{Error, Reason, Result};
 
 const FOLDER: &str = "running";
 

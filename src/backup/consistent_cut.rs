@@ -40,16 +40,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::ShardRoute;
+use kvstore_db::raft::types::{GroupId, random_id};
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::agent::{Agent, ShardCheckpoint};
 use super::rpc::BackupRequest;
 use super::survey::Survey;
-use crate::cluster::NodeName;
-use crate::error::{Error, Reason, Result};
-use crate::node::ShardRoute;
-use crate::raft::types::{GroupId, random_id};
 
 /// Number of attempts at a consistent cut.
 const TRIES: u32 = 7;

@@ -51,7 +51,21 @@ use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use encryption::{Inventory, Keyring};
+use kvstore_config::Engine;
+use kvstore_core::access::Document;
+use kvstore_core::cluster::{Capability, KeyGroups, ShardGroups};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_db::node::stored_layout::ReplicaProgress;
+use kvstore_db::node::{Node, RESTORE};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::shard::Shard;
+use kvstore_db::state_machine::indexes::rows::ShardCatalog;
+use kvstore_db::state_machine::key_history::rows::read_catalog;
+use kvstore_db::state_machine::{ChangeLogBounds, copied_leases, quotas};
+use kvstore_encryption::{Inventory, Keyring};
+use kvstore_storage::engine::{self, Checkpoint, StorageEngine};
+use kvstore_storage::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -60,21 +74,6 @@ pub use self::unfinished::{is_unfinished_copy, remove_unfinished_copies};
 pub use self::unshare::unshare_files;
 use super::manifest::{MAGIC, seal, unseal};
 use super::target::{check_name, free_name, io_reason};
-use crate::access::Document;
-use crate::cluster::{Capability, KeyGroups, ShardGroups};
-use crate::config::Engine;
-use crate::error::{Error, Kind, Reason, Result};
-use crate::node::stored_layout::ReplicaProgress;
-use crate::node::{Node, RESTORE};
-use crate::raft::types::GroupId;
-use crate::shard::Shard;
-use crate::state_machine::indexes::rows::ShardCatalog;
-use crate::state_machine::key_history::rows::read_catalog;
-use crate::state_machine::quotas;
-use crate::state_machine::{ChangeLogBounds, copied_leases};
-use crate::storage::{self, Checkpoint, StorageEngine};
-use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
-use crate::util::time::{Clock as _, SystemClock};
 
 const VERSION: u32 = 1;
 const MANIFEST: &str = "backup.json";
@@ -279,7 +278,7 @@ impl CopySource<'_> {
         let directory = parent.join(shard_directory(shard));
         let fits = |bytes| self.fits(parent, bytes);
         engine.checkpoint_within(&directory, &mut || {}, &fits).map_err(|error| match error {
-            storage::Error::DiskFull { .. } => self.no_space(),
+            engine::Error::DiskFull { .. } => self.no_space(),
             error => error.into(),
         })
     }
@@ -407,7 +406,7 @@ fn write(source: &CopySource<'_>, path: &Path) -> Result<CopySummary> {
 
 /// Verifies every checkpoint as a restore does. The manifest's checksums are not enough, because
 /// they also match a file that was already corrupt when it was copied.
-fn check_shards(fs: &Arc<dyn FileSystem>, path: &Path, manifest: &Manifest) -> storage::Result<()> {
+fn check_shards(fs: &Arc<dyn FileSystem>, path: &Path, manifest: &Manifest) -> engine::Result<()> {
     // A program that embeds the library may have its own engine, whose format is unknown here.
     if Engine::from_word(&manifest.engine).is_none() {
         return Ok(());
@@ -420,8 +419,8 @@ fn check_shards(fs: &Arc<dyn FileSystem>, path: &Path, manifest: &Manifest) -> s
 }
 
 /// Describes corruption in the unfinished copy at `path`, which is about to be removed.
-fn source_error(path: &Path, node: &str, error: storage::Error) -> Error {
-    let storage::Error::Corruption { file, offset, detail } = error else { return error.into() };
+fn source_error(path: &Path, node: &str, error: engine::Error) -> Error {
+    let engine::Error::Corruption { file, offset, detail } = error else { return error.into() };
     let message = format!(
         "no copy was created, because {} from {node} is corrupt at offset {offset}: {detail}; in a cluster, retry once `kvstore status` shows that the replica was replaced; on a single node, {RESTORE}",
         file.strip_prefix(path).unwrap_or(&file).display()
@@ -430,7 +429,7 @@ fn source_error(path: &Path, node: &str, error: storage::Error) -> Error {
 }
 
 /// Returns the cluster version that the shard's indexes need, or `None` if it has no index.
-fn version_of_indexes(engine: &dyn storage::Reader) -> Result<Option<u32>> {
+fn version_of_indexes(engine: &dyn engine::Reader) -> Result<Option<u32>> {
     let catalog = ShardCatalog::read(engine)?.unwrap_or_default();
     let needed =
         if catalog.needs_version_5() { Capability::FieldExpressions } else { Capability::Indexes };
@@ -594,9 +593,9 @@ fn checksum(path: &Path) -> io::Result<(u64, u32)> {
 }
 
 fn failed(operation: &'static str, path: &Path, error: io::Error) -> Error {
-    storage::Error::io(operation, path, error).into()
+    engine::Error::io(operation, path, error).into()
 }
 
 fn damaged(file: &Path, detail: impl Into<String>) -> Error {
-    storage::Error::corruption(file, 0, detail).into()
+    engine::Error::corruption(file, 0, detail).into()
 }

@@ -19,9 +19,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use encryption::scratch_file_system;
 use futures::future::try_join;
 use futures::stream::StreamExt as _;
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::types::ShardId;
+use kvstore_db::node::RESTORE;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_encryption::scratch_file_system;
+use kvstore_net::Client;
+use kvstore_storage::engine::{self, Checkpoint, check_table, checkpoint_files};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use tokio::task::JoinError;
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -35,13 +42,6 @@ use super::ownership::{is_checkpoint_file, is_checkpoint_path};
 use super::source::{Source, StartedBackup};
 use super::target::{BackupTarget, StoredFile, check_name, free_name, io_reason};
 use super::{BackupError, Progress};
-use crate::error::{Error, Reason};
-use crate::net::Client;
-use crate::node::RESTORE;
-use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
-use crate::tasks::spawn_blocking;
-use crate::types::ShardId;
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum concurrent file transfers.
 const FILES_MAX: usize = 4;
@@ -401,7 +401,7 @@ async fn transfer_file(
 }
 
 /// Verifies a downloaded SSTable, which has a `uid`, or a checkpoint file or dump.
-fn check_download(file: &Path, engine: &str, uid: Option<u64>) -> storage::Result<()> {
+fn check_download(file: &Path, engine: &str, uid: Option<u64>) -> engine::Result<()> {
     let fs = scratch_file_system();
     let directory = file.parent().expect("the file is in a staging directory");
     match uid {
@@ -439,11 +439,12 @@ fn corruption_error(
 mod tests {
     use std::collections::BTreeSet;
 
+    use kvstore_storage::engine::Environment;
+    use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+    use kvstore_storage::engine::memory::MemoryEnvironment;
+    use kvstore_storage::util::fs::RealFileSystem;
+
     use super::*;
-    use crate::storage::Environment;
-    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-    use crate::storage::memory::MemoryEnvironment;
-    use crate::util::fs::RealFileSystem;
 
     #[test]
     fn corrupt_checkpoint_file_or_dump_fails_verification() {
@@ -467,7 +468,7 @@ mod tests {
             std::fs::write(&file, bytes).expect("writes");
 
             let error = check_download(&file, kind, None).expect_err(name);
-            assert!(matches!(error, storage::Error::Corruption { .. }), "{name}: {error}");
+            assert!(matches!(error, engine::Error::Corruption { .. }), "{name}: {error}");
         }
     }
 

@@ -8,18 +8,19 @@
 
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Key;
+use kvstore_db::state_machine::ChangeLogBounds;
+use kvstore_db::state_machine::record::HISTORY;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::proto::admin::{GetEtcdModeRequest, GetEtcdModeResponse};
+use kvstore_net::{Client, Failure};
+use kvstore_storage::engine::{Checkpoint, EntryRef, KeyRange};
+
 use super::BackupError;
 use super::load_etcd::check_etcd_document;
 use super::prepared::VerifiedBackup;
 use super::restore::{joined, read};
-use crate::error::{Error, Reason, Result};
-use crate::net::{Client, Failure};
-use crate::proto::admin::{GetEtcdModeRequest, GetEtcdModeResponse};
-use crate::state_machine::ChangeLogBounds;
-use crate::state_machine::record::HISTORY;
-use crate::storage::{Checkpoint, EntryRef, KeyRange};
-use crate::tasks::spawn_blocking;
-use crate::types::Key;
 
 /// Returns the mode of a cluster. A node of an earlier release belongs to an ordinary cluster.
 pub async fn etcd_mode_of(client: &Client) -> Result<GetEtcdModeResponse, Failure> {

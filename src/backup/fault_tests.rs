@@ -3,6 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::types::Version;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::record::{DOCUMENT, DOCUMENTS_END};
+use kvstore_simulator::{Cluster, NodeIndex, Shape, shape, simulate, wait};
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::fs::FileSystem as _;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -11,13 +18,6 @@ use super::create::create_from;
 use super::source::{Source, Trigger};
 use super::tests::Play;
 use super::{BackupTarget, Consistency, Progress, VerifiedBackup, list};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
-use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
-use crate::storage::KeyRange;
-use crate::types::Version;
-use crate::util::fs::FileSystem as _;
 
 /// Long enough for elections and leader balancing to finish.
 const SETTLE: Duration = Duration::from_secs(10);

@@ -7,13 +7,16 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::command::{PrepareNumber, TxnId};
+use kvstore_core::error::{Error, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::shard::export::UnfinishedVersions;
+use kvstore_db::state_machine::locks::{
+    Decision, ResolvedIntent, Verdict, decided_rows, locked_rows,
+};
+use kvstore_storage::engine::{Checkpoint, EntryRef};
+
 use super::prepared::VerifiedBackup;
-use crate::command::{PrepareNumber, TxnId};
-use crate::error::{Error, Result};
-use crate::shard::export::UnfinishedVersions;
-use crate::state_machine::locks::{Decision, ResolvedIntent, Verdict, decided_rows, locked_rows};
-use crate::storage::{Checkpoint, EntryRef};
-use crate::types::ShardId;
 
 /// The commit decisions in a backup, by primary shard and transaction id.
 pub(super) struct Decisions(BTreeMap<(ShardId, TxnId), Decision>);

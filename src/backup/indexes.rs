@@ -9,15 +9,16 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::{IndexCatalog, IndexDefinition};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::state_machine::indexes::rows::{CATALOG, ENTRY, ShardCatalog};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::CreateIndexRequest;
+use kvstore_storage::engine::{EntryRef, KeyRange};
+
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress};
-use crate::cluster::{IndexCatalog, IndexDefinition};
-use crate::error::{Error, Reason, Result};
-use crate::net::Client;
-use crate::proto::v1::CreateIndexRequest;
-use crate::raft::blocking::blocking;
-use crate::state_machine::indexes::rows::{CATALOG, ENTRY, ShardCatalog};
-use crate::storage::{EntryRef, KeyRange};
 
 /// How many of a backup's indexes a restore has recreated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

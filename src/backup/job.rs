@@ -5,6 +5,12 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{BackupJob, ClusterState};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::admin::{
+    BackupFailure, ListBackupsResponse, RunningBackup, StartBackupResponse,
+};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -14,10 +20,6 @@ use super::agent::Agent;
 use super::catalog::{CatalogPage, PageQuery, read_page};
 use super::node_target::{unusable, without_credentials};
 use super::rpc::BackupRequest;
-use crate::cluster::{BackupJob, ClusterState};
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{BackupFailure, ListBackupsResponse, RunningBackup, StartBackupResponse};
-use crate::util::time::{Clock as _, SystemClock};
 
 /// How long a listing waits for a quorum before it uses the node's copy of the cluster state.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);

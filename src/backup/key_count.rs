@@ -3,10 +3,10 @@
 //! The LSM engine's estimate assumes that every tombstone removes an older key. After keys were
 //! written and deleted again, it can be close to zero, so a bounded scan corrects it.
 
-use crate::error::Result;
-use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
-use crate::storage::{Direction, KeyRange, StorageEngine};
-use crate::util::caching::without_caching;
+use kvstore_core::error::Result;
+use kvstore_db::state_machine::record::{DOCUMENT, DOCUMENTS_END};
+use kvstore_storage::engine::{Direction, KeyRange, StorageEngine};
+use kvstore_storage::util::caching::without_caching;
 
 /// Maximum bytes that the counts of one backup read, over all shards.
 const SCAN_BYTES_MAX: usize = 128 << 20;

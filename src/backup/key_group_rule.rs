@@ -1,8 +1,8 @@
 //! Converts between a key group rule and its message in the admin API.
 
-use crate::cluster::KeyGroups;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::KeyGroupRule;
+use kvstore_core::cluster::KeyGroups;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::admin::KeyGroupRule;
 
 /// Returns the message for `rule`.
 pub fn encode(rule: KeyGroups) -> KeyGroupRule {

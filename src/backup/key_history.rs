@@ -5,23 +5,25 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{Capability, HistoryCatalog, HistoryPolicy, KeyPattern, KeyScope};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::shard::export::UnfinishedVersions;
+use kvstore_db::state_machine::key_history::rows::{
+    CATALOG, END, HistoryRowKey, TIMELINE, Timeline, VERSION, decode_catalog, malformed,
+};
+use kvstore_net::proto::admin::{
+    LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord,
+};
+use kvstore_net::proto::v1::{self, ListHistoryPoliciesRequest};
+use kvstore_net::{Client, Failure};
+use kvstore_storage::engine::{Checkpoint, EntryRef, KeyRange};
+use kvstore_storage::util::time::Timestamp;
 
 use super::in_doubt::Decisions;
 use super::manifest::ManifestShard;
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress, etcd_mode_of, leases};
-use crate::cluster::{Capability, HistoryCatalog, HistoryPolicy, KeyPattern, KeyScope};
-use crate::error::{Error, Reason, Result};
-use crate::net::{Client, Failure};
-use crate::proto::admin::{LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord};
-use crate::proto::v1::{self, ListHistoryPoliciesRequest};
-use crate::raft::blocking::blocking;
-use crate::shard::export::UnfinishedVersions;
-use crate::state_machine::key_history::rows::{
-    CATALOG, END, HistoryRowKey, TIMELINE, Timeline, VERSION, decode_catalog, malformed,
-};
-use crate::storage::{Checkpoint, EntryRef, KeyRange};
-use crate::util::time::Timestamp;
 
 /// Returns the backup's newest catalog, because a change may have reached only some shards. Blocks on
 /// disk reads.

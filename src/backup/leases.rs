@@ -3,18 +3,18 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::LeaseId;
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::state_machine::leases::rows::{LEASE, LEASES_END, LeaseRow, id_of};
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{ListNodesRequest, LoadedLease};
+use kvstore_storage::engine::{EntryRef, KeyRange};
 use tokio::time::{Instant, sleep};
 
 use super::BackupError;
 use super::prepared::VerifiedBackup;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::net::Client;
-use crate::proto::admin::{ListNodesRequest, LoadedLease};
-use crate::raft::blocking::blocking;
-use crate::state_machine::leases::rows::{LEASE, LEASES_END, LeaseRow, id_of};
-use crate::storage::{EntryRef, KeyRange};
-use crate::types::LeaseId;
 
 /// How long a restore waits for a new cluster to decide its version, and how often it asks.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -80,17 +80,10 @@ mod throttle;
 
 use std::fmt;
 
-use kvstore_internal_config as config;
-use kvstore_internal_core::{access, cluster, command, error, types};
-use kvstore_internal_db::{injected_bugs, node, raft, router, shard, state_machine, tasks};
-use kvstore_internal_net::{net, proto};
-use kvstore_internal_peers as peers;
-#[cfg(test)]
-use kvstore_internal_simulator as sim;
-use kvstore_storage::{storage, util};
+use kvstore_core::error::Error;
+use kvstore_net::Failure;
 
-pub use self::agent::BackupServer;
-pub use self::agent::{Agent, BackupHandler, FilePart, PART_BYTES, ShardCheckpoint};
+pub use self::agent::{Agent, BackupHandler, BackupServer, FilePart, PART_BYTES, ShardCheckpoint};
 pub use self::aging::Aging;
 pub use self::cipher::Key;
 pub use self::consistent_cut::ConsistentCut;
@@ -98,30 +91,25 @@ pub use self::copy::{
     Manifest, create as create_copy, is_copy, is_encrypted_copy, is_unfinished_copy,
     remove_unfinished_copies, shard_directory, verify, verify_copy,
 };
-pub use self::create::{BackupSummary, create};
-pub use self::create::{Consistency, create_with};
+pub use self::create::{BackupSummary, Consistency, create, create_with};
 pub use self::etcd_mode::etcd_mode_of;
-pub use self::live_restore::{ConflictPolicy, PrefixRestore, restore_part};
-pub use self::live_restore::{LiveRestore, RestorePlan};
+pub use self::live_restore::{
+    ConflictPolicy, LiveRestore, PrefixRestore, RestorePlan, restore_part,
+};
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::load_etcd::record_digest;
 pub use self::manifest::BackupManifest;
 pub use self::parts::loaded_etcd_row;
 #[cfg(any(test, feature = "testing"))]
 pub use self::points::fuzzing;
-pub use self::prepared::read_manifest;
 pub use self::prepared::{
-    BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest,
+    BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest, read_manifest,
 };
-pub use self::prune::{PruneSummary, prune};
-pub use self::prune::{Retention, prune_cluster};
-pub use self::restore::{RestoreReport, load_all, preview_all};
-pub use self::restore::{RestoreSummary, give_up, restore};
+pub use self::prune::{PruneSummary, Retention, prune, prune_cluster};
+pub use self::restore::{RestoreReport, RestoreSummary, give_up, load_all, preview_all, restore};
 pub use self::schedule::Scheduler;
 pub use self::settings::{SavedSettings, continuous_status};
 pub use self::target::BackupTarget;
-use crate::error::Error;
-use crate::net::Failure;
 
 /// Receives progress reports from a long-running operation.
 pub trait Progress: Send + Sync {

@@ -14,6 +14,14 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Value, beyond_prefix};
+use kvstore_db::state_machine::record::document_key;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::RecordRestoreRequest;
+use kvstore_net::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest, put_request};
+use kvstore_storage::engine::KeyRange;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::channel;
 
@@ -22,14 +30,6 @@ use super::aging::Aging;
 use super::etcd_mode::{check_row, etcd_mode_of};
 use super::restore::{RestoreReport, RestoreSummary, Row, give_up, joined, read};
 use super::{BackupError, Progress, VerifiedBackup};
-use crate::error::{Error, Reason, Result};
-use crate::net::Client;
-use crate::proto::admin::RecordRestoreRequest;
-use crate::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest, put_request};
-use crate::state_machine::record::document_key;
-use crate::storage::KeyRange;
-use crate::tasks::spawn_blocking;
-use crate::types::{Value, beyond_prefix};
 
 /// Maximum in-flight writes.
 const WRITES_MAX: usize = 256;

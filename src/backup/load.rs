@@ -24,21 +24,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
+use kvstore_core::cluster::{Capability, ClusterState, KeyGroups, VersionGate as _, slice_of};
+use kvstore_core::command::{CopiedRow, Split, TtlSeconds, lease_hash};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::state::{revision_floor, version_floor};
+use kvstore_db::state_machine::record::{document_key, document_row};
+use kvstore_db::state_machine::{copied_leases, request_rows};
+use kvstore_net::proto::admin::{LoadedLease, LoadedRequestId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::agent::{Agent, RestoreState};
 use super::leases::check_version;
 use super::load_etcd::check_etcd_document;
 use super::rpc::BackupRequest;
-use crate::cluster::{Capability, ClusterState, KeyGroups, VersionGate as _, slice_of};
-use crate::command::{CopiedRow, Split, TtlSeconds, lease_hash};
-use crate::error::{Error, Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::proto::admin::{LoadedLease, LoadedRequestId};
-use crate::raft::state::{revision_floor, version_floor};
-use crate::state_machine::record::{document_key, document_row};
-use crate::state_machine::{copied_leases, request_rows};
-use crate::types::{Key, LeaseId, Value, Version};
 
 /// Timeout of one step, which may include a leader election. The route adds time for its size.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,23 +6,23 @@
 //! they know. It also replays the source's history (`state_machine/etcd/replay.rs`).
 
 use bytes::Bytes;
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::command::etcd::{Record, RecordMeta, Revision, etcd_key, is_etcd_key};
+use kvstore_core::command::{CopiedRow, Split};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, Version};
+use kvstore_db::raft::state::revision_floor;
+use kvstore_db::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
+use kvstore_db::state_machine::leases::rows::lease_key;
+use kvstore_db::state_machine::record::{
+    DOCUMENT, DOCUMENTS_END, StoredDocument, document_key, revised_row,
+};
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::agent::{Agent, RestoreState};
 use super::rpc::BackupRequest;
-use crate::cluster::{Capability, VersionGate as _};
-use crate::command::etcd::{Record, RecordMeta, Revision, etcd_key, is_etcd_key};
-use crate::command::{CopiedRow, Split};
-use crate::error::{Error, Reason, Result};
-use crate::raft::state::revision_floor;
-use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
-use crate::state_machine::leases::rows::lease_key;
-use crate::state_machine::record::{
-    DOCUMENT, DOCUMENTS_END, StoredDocument, document_key, revised_row,
-};
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::{Key, LeaseId, Version};
 
 /// The state of a cluster in etcd mode, as far as it matters to a restore or a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,22 +2,24 @@
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-
-use super::agent::Agent;
-use super::load::STEP_TIMEOUT;
-use crate::cluster::history_time::TimeRecords;
-use crate::cluster::{
+use kvstore_core::cluster::history_time::TimeRecords;
+use kvstore_core::cluster::{
     Capability, ClusterState, HistoryCatalog, HistoryLimits, KeyPattern, KeyScope, TransitionError,
     VersionGate as _,
 };
-use crate::command::{Command, CopiedRow, KeyHistoryCommand};
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord};
-use crate::state_machine::copied_history;
-use crate::state_machine::key_history::rows::HistoryRowKey;
-use crate::types::{Key, Version};
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
+use kvstore_core::command::{Command, CopiedRow, KeyHistoryCommand};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, Version};
+use kvstore_db::state_machine::copied_history;
+use kvstore_db::state_machine::key_history::rows::HistoryRowKey;
+use kvstore_net::proto::admin::{
+    LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord,
+};
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
+
+use super::agent::Agent;
+use super::load::STEP_TIMEOUT;
 
 const POLICY_REMOVED: &str = "a history policy of the backup was removed during the restore; abort the restore with --give-up, and repeat it";
 

@@ -18,15 +18,15 @@
 //! | `etcd` | `true` if the cluster is in etcd mode; otherwise omitted |
 //! | `shards` | array of `shard`, `node`, `keys`, `lastVersion`, `nowMs`, `files`; a file has `name`, `bytes` and, if it is an SSTable, `uid` |
 
+use kvstore_core::access::Document;
+use kvstore_core::cluster::KeyGroups;
+use kvstore_core::types::GENERATION_STRIDE;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::points::PointName;
 use super::settings::SavedSettings;
 use super::target::is_name;
-use crate::access::Document;
-use crate::cluster::KeyGroups;
-use crate::types::GENERATION_STRIDE;
 
 pub(super) const MAGIC: &str = "kvstore-backup";
 

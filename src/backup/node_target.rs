@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::ReserveGuard;
+use kvstore_db::tasks::{ErasedResult, downcast};
 use tokio::sync::oneshot;
 
 use super::cipher::Key;
 use super::target::{BackupTarget, Retries};
-use crate::error::{Error, Reason, Result};
-use crate::raft::ReserveGuard;
-use crate::tasks::{ErasedResult, downcast};
 
 /// A node's `kvstore.backup.url` and `kvstore.backup.key-file`.
 #[derive(Debug, Clone)]

@@ -11,9 +11,10 @@
 //! The second kind needs the content check because another program could choose the same path, for
 //! example `backups/postgres/1/dump`.
 
+use kvstore_core::error::Result;
+
 use super::manifest::ManifestFile;
 use super::target::{BackupTarget, is_name};
-use crate::error::Result;
 
 /// The files of an engine checkpoint other than tables, with the magic numbers of their formats.
 const CHECKPOINT_FILES: [(&str, &[u8; 8]); 2] =

@@ -8,25 +8,25 @@
 //!
 //! Request ids are routed as in a resharding ([`RowRouter`]).
 
+use kvstore_core::cluster::{Capability, ShardLayout, slice_of};
+use kvstore_core::command::etcd::RecordMeta;
+use kvstore_core::command::lease_hash;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{LeaseId, Value};
+use kvstore_db::state_machine::indexes::cost::copy_surcharge;
+use kvstore_db::state_machine::request_rows;
+use kvstore_db::state_machine::row_router::{RoutedRequest, RowRouter};
 use kvstore_json::Field;
+use kvstore_net::proto::admin::loaded_row::Value as LoadedValue;
+use kvstore_net::proto::admin::{
+    LoadedEtcdRow, LoadedHistoryRecord, LoadedLease, LoadedRequestId, LoadedRow,
+};
+use kvstore_storage::engine::{EntryRef, KeyRange};
+use kvstore_storage::util::time::Timestamp;
 
 use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
 use super::{indexes, key_history, leases};
-use crate::cluster::{Capability, ShardLayout, slice_of};
-use crate::command::etcd::RecordMeta;
-use crate::command::lease_hash;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{
-    LoadedEtcdRow, LoadedHistoryRecord, LoadedLease, LoadedRequestId, LoadedRow,
-};
-use crate::state_machine::indexes::cost::copy_surcharge;
-use crate::state_machine::request_rows;
-use crate::state_machine::row_router::{RoutedRequest, RowRouter};
-use crate::storage::{EntryRef, KeyRange};
-use crate::types::{LeaseId, Value};
-use crate::util::time::Timestamp;
 
 /// The version of the algorithm that divides a backup into numbered parts. Change it whenever any
 /// part would get different rows. It is included in the restore's fingerprint, so that an

@@ -4,9 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use encryption::scratch_file_system;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kvstore_core::cluster::{IndexCatalog, QuotaCatalog};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_encryption::scratch_file_system;
+use kvstore_storage::engine::{self, Checkpoint, check_table, checkpoint_files};
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -15,10 +19,6 @@ use super::etcd_mode::is_in_etcd_mode;
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of, unseal};
 use super::points::Overlay;
 use super::target::{BackupTarget, Depth, Fault, StoredFile, check_name, scratch};
-use crate::cluster::{IndexCatalog, QuotaCatalog};
-use crate::error::{Error, Reason, Result};
-use crate::raft::blocking::blocking;
-use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
 
 /// Maximum concurrent file downloads.
 const FILES_MAX: usize = 4;
@@ -259,7 +259,7 @@ pub(super) async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Re
     place.fetch(path, &file).await?;
 
     blocking(|| check_table(&*scratch_file_system(), &file, uid)).map_err(|error| match error {
-        storage::Error::Corruption { offset, detail, .. } => {
+        engine::Error::Corruption { offset, detail, .. } => {
             corrupt(place, path, &format!("at offset {offset}: {detail}"))
         }
         other => {
@@ -315,13 +315,13 @@ fn in_place(
     place: &BackupTarget,
     name: &str,
     shard: &ManifestShard,
-    error: storage::Error,
+    error: engine::Error,
 ) -> Error {
-    let storage::Error::Corruption { file, offset, detail } = error else { return error.into() };
+    let engine::Error::Corruption { file, offset, detail } = error else { return error.into() };
     let known = shard.files.iter().find(|known| file.ends_with(&known.name));
     let file =
         known.map_or(file, |known| PathBuf::from(place.show(&known.path(name, shard.shard))));
-    storage::Error::Corruption { file, offset, detail }.into()
+    engine::Error::Corruption { file, offset, detail }.into()
 }
 
 impl VerifiedBackup {

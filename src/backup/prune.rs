@@ -14,6 +14,8 @@ mod shared_target_tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvstore_core::cluster::RetentionPolicy;
+use kvstore_core::error::{Error, Reason, Result};
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -23,8 +25,6 @@ use super::ownership::{is_checkpoint_file, is_table};
 use super::points::PointIndex;
 use super::prepared::{BackupListing, list};
 use super::target::BackupTarget;
-use crate::cluster::RetentionPolicy;
-use crate::error::{Error, Reason, Result};
 
 /// Maximum files per delete batch.
 const FILES_MAX: usize = 1_000;

@@ -3,16 +3,17 @@
 //! As with indexes, every checkpoint contains the catalog, and a restore point has it in its manifest.
 //! Counters and marks are never restored, because the shards count the rows that they load.
 
+use kvstore_core::cluster::{KeyScope, Quota, QuotaCatalog};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::state_machine::quotas::rows::CATALOG;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::SetQuotaRequest;
+use kvstore_storage::engine::{EntryRef, KeyRange};
+use kvstore_storage::util::coding::Cursor;
+
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress};
-use crate::cluster::{KeyScope, Quota, QuotaCatalog};
-use crate::error::{Error, Reason, Result};
-use crate::net::Client;
-use crate::proto::v1::SetQuotaRequest;
-use crate::raft::blocking::blocking;
-use crate::state_machine::quotas::rows::CATALOG;
-use crate::storage::{EntryRef, KeyRange};
-use crate::util::coding::Cursor;
 
 /// How many of a backup's quotas a restore has recreated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

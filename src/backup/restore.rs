@@ -12,6 +12,24 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kvstore_core::cluster::{ShardLayout, describe_key_groups};
+use kvstore_core::command::etcd::RecordMeta;
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::types::{LeaseId, Value, Version};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::raft::state::version_floor;
+use kvstore_db::state_machine::StoredRow;
+use kvstore_db::state_machine::locks::ResolvedIntent;
+use kvstore_db::state_machine::record::{StoredDocument, document_key};
+use kvstore_db::tasks::{BlockingTask, spawn_blocking};
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{
+    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, ListNodesRequest,
+    LoadEtcdRowsRequest, LoadHistoryRequest, LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
+};
+use kvstore_net::proto::v1::RangeRequest;
+use kvstore_storage::engine::{EntryRef, KeyRange};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::aging::Aging;
@@ -22,24 +40,6 @@ use super::points::OverlayDocument;
 use super::prepared::VerifiedBackup;
 use super::quotas::{self, RestoredQuotas};
 use super::{BackupError, Progress, etcd_mode, key_group_rule, key_history, leases};
-use crate::cluster::{ShardLayout, describe_key_groups};
-use crate::command::etcd::RecordMeta;
-use crate::error::{Error, Reason};
-use crate::net::Client;
-use crate::proto::admin::{
-    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, ListNodesRequest,
-    LoadEtcdRowsRequest, LoadHistoryRequest, LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
-};
-use crate::proto::v1::RangeRequest;
-use crate::raft::blocking::blocking;
-use crate::raft::state::version_floor;
-use crate::state_machine::StoredRow;
-use crate::state_machine::locks::ResolvedIntent;
-use crate::state_machine::record::{StoredDocument, document_key};
-use crate::storage::{EntryRef, KeyRange};
-use crate::tasks::{BlockingTask, spawn_blocking};
-use crate::types::{LeaseId, Value, Version};
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of parts (batches of rows) that wait to be sent to one target shard.
 const WAITING_MAX: usize = 2;

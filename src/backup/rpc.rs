@@ -14,13 +14,13 @@
 //! detect such a node.
 
 use bytes::Bytes;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::ask::AskKind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::target_check::ProbeStep;
-use crate::error::{Error, Reason, Result};
-use crate::raft::ask::AskKind;
 
 const KIND: u8 = AskKind::Backup as u8;
 const FAILED: u8 = 0;

@@ -17,6 +17,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{
+    BackupJob, BackupPlan, Capability, ClusterState, CompletedBackup, ContinuousBackup,
+    VersionGate as _,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::Node;
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -29,13 +36,6 @@ use super::prune::{PruneSummary, Retention, prune_cluster};
 use super::source::{Source, Trigger};
 use super::target::Retries;
 use super::{BackupError, BackupManifest, BackupTarget, Progress as _};
-use crate::cluster::{
-    BackupJob, BackupPlan, Capability, ClusterState, CompletedBackup, ContinuousBackup,
-    VersionGate as _,
-};
-use crate::error::{Error, Reason, Result};
-use crate::node::Node;
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Interval between checks of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -404,10 +404,10 @@ async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::admin::{BackupSchedule, ClusterSettings};
     use uuid::Uuid;
 
     use super::*;
-    use crate::proto::admin::{BackupSchedule, ClusterSettings};
 
     const HOUR: u32 = 3_600;
     const HOUR_MS: u64 = 3_600_000;

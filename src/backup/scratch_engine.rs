@@ -3,15 +3,15 @@
 use std::fmt;
 use std::sync::Arc;
 
-use encryption::scratch_file_system;
+use kvstore_core::error::Result;
+use kvstore_encryption::scratch_file_system;
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::engine::{
+    Direction, Durability, Environment, KeyRange, Reader, StorageEngine, WriteBatch,
+};
 use tempfile::TempDir;
 
 use super::target::scratch;
-use crate::error::Result;
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-use crate::storage::{
-    Direction, Durability, Environment, KeyRange, Reader, StorageEngine, WriteBatch,
-};
 
 /// The size of a memtable and of the block cache.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -48,7 +48,7 @@ impl ScratchEngine {
     /// Creates an engine without threads, for simulations.
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn in_memory() -> Result<Self> {
-        Self::within(Box::new(crate::storage::memory::MemoryEnvironment::new()), None)
+        Self::within(Box::new(kvstore_storage::engine::memory::MemoryEnvironment::new()), None)
     }
 
     fn within(environment: Box<dyn Environment>, directory: Option<TempDir>) -> Result<Self> {

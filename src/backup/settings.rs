@@ -1,14 +1,13 @@
 //! The cluster settings and the backup schedule, as a manifest stores them.
 
-use serde::{Deserialize, Serialize};
-
-use crate::cluster::{ClusterState, RetentionPolicy, Settings, TransitionError};
-use crate::error::Reason;
-use crate::net::{Client, Failure};
-use crate::proto::admin::{
+use kvstore_core::cluster::{ClusterState, RetentionPolicy, Settings, TransitionError};
+use kvstore_core::error::Reason;
+use kvstore_net::proto::admin::{
     BackupSchedule, ClusterSettings, ContinuousBackup, GetClusterSettingsRequest,
     GetContinuousBackupRequest, GetContinuousBackupResponse,
 };
+use kvstore_net::{Client, Failure};
+use serde::{Deserialize, Serialize};
 
 /// The cluster-wide settings at the time of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

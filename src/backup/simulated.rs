@@ -10,21 +10,22 @@ mod tests;
 use std::path::Path;
 use std::sync::Arc;
 
+use kvstore_core::cluster::{
+    Capability, ClusterState, HistoryCatalog, IndexDefinition, KeyGroups, Quota, ShardLayout,
+};
+use kvstore_core::command::etcd::{Record, RecordMeta};
+use kvstore_core::error::{Reason, Result};
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_net::proto::admin::loaded_row::Value as LoadedValue;
+use kvstore_net::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedRow};
+use kvstore_storage::engine::Checkpoint;
+use kvstore_storage::util::fs::FileSystem;
+
 use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
 use super::{
     Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes, key_history, quotas,
 };
-use crate::cluster::{
-    Capability, ClusterState, HistoryCatalog, IndexDefinition, KeyGroups, Quota, ShardLayout,
-};
-use crate::command::etcd::{Record, RecordMeta};
-use crate::error::{Reason, Result};
-use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedRow};
-use crate::storage::Checkpoint;
-use crate::types::{Key, LeaseId, Value, Version};
-use crate::util::fs::FileSystem;
 
 /// A backup in memory, partitioned for restoring into a cluster with a given number of shards.
 pub struct SimBackup {

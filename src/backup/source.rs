@@ -6,6 +6,14 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::access::Document;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::admin::{
+    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
+    VerifyBackupFileRequest,
+};
+use kvstore_net::{BackupFile, Client};
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -14,14 +22,6 @@ use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
 use super::points::PointName;
 use super::settings::SavedSettings;
 use super::{BackupError, ConsistentCut, etcd_mode_of, key_group_rule, key_history};
-use crate::access::Document;
-use crate::cluster::NodeName;
-use crate::error::{Error, Reason, Result};
-use crate::net::{BackupFile, Client};
-use crate::proto::admin::{
-    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
-    VerifyBackupFileRequest,
-};
 
 /// The way in which a backup reaches the cluster.
 pub(super) enum Source<'a> {

@@ -4,14 +4,14 @@
 //! not host, and do not show which nodes are down or which replicas are corrupt.
 
 use futures::future::join_all;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::types::GroupId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::agent::Agent;
 use super::rpc::BackupRequest;
-use crate::cluster::NodeName;
-use crate::error::{Error, Reason, Result};
-use crate::raft::types::GroupId;
 
 /// A node's report about one of its replicas.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

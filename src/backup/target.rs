@@ -23,7 +23,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use encryption::{FileCursor, scratch_file_system};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::ReserveGuard;
+use kvstore_db::raft::blocking::blocking;
+use kvstore_encryption::{FileCursor, scratch_file_system};
+use kvstore_storage::util::fs::{File, FileSystem as _, RealFileSystem, private};
+use kvstore_storage::util::time::Timestamp;
 use tempfile::TempDir;
 
 use self::bucket::Bucket;
@@ -31,11 +36,6 @@ use self::directory::Directory;
 pub(crate) use self::fault::Fault;
 pub(crate) use self::provider::Retries;
 use super::cipher::{self, Key, contents_bytes};
-use crate::error::{Error, Reason, Result};
-use crate::raft::ReserveGuard;
-use crate::raft::blocking::blocking;
-use crate::util::fs::{File, FileSystem as _, RealFileSystem, private};
-use crate::util::time::Timestamp;
 
 /// Maximum manifest size. Larger manifests are corrupt.
 const LIST_BYTES_MAX: u64 = 256 << 20;

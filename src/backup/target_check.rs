@@ -7,6 +7,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{
+    Capability, ClusterState, NodeName, RetentionPolicy, VersionGate as _,
+};
+use kvstore_core::error::{Error, Reason, Result};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -16,8 +20,6 @@ use super::agent::Agent;
 use super::node_target::{TargetSettings, on_thread, unusable};
 use super::rpc::BackupRequest;
 use super::target::{Depth, Retries};
-use crate::cluster::{Capability, ClusterState, NodeName, RetentionPolicy, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 
 /// Timeout of one step on one node.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -3,7 +3,7 @@
 //! contains a write, it must contain everything that the writer had seen.
 //!
 //! To run more seeds, starting at `KVSTORE_SIM_FIRST`, set `KVSTORE_SIM_SEEDS=n` and run `cargo
-//! test -p kvstore-internal-backup --lib -- --include-ignored`.
+//! test -p kvstore-backup --lib -- --include-ignored`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,6 +13,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::command::{Change, Command, Outcome};
+use kvstore_core::error::{Reason, Result};
+use kvstore_core::types::{Key, Value, Version};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::StoredRow;
+use kvstore_db::state_machine::record::document_key;
+use kvstore_net::peers::RequestHandler;
+use kvstore_simulator::{Cluster, Shape, disturb, shape, simulate, wait};
+use kvstore_storage::engine::{Checkpoint, EntryRef, KeyRange};
+use kvstore_storage::util::fs::FileSystem;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -20,18 +32,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::rpc::BackupRequest;
 use super::*;
-use crate::cluster::NodeName;
-use crate::command::{Change, Command, Outcome};
-use crate::error::{Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::peers::RequestHandler;
-use crate::raft::types::GroupId;
-use crate::sim::{Cluster, Shape, disturb, shape, simulate, wait};
-use crate::state_machine::StoredRow;
-use crate::state_machine::record::document_key;
-use crate::storage::{Checkpoint, EntryRef, KeyRange};
-use crate::types::{Key, Value, Version};
-use crate::util::fs::FileSystem;
 
 /// Default number of seeds.
 const SEEDS: u64 = 2;
@@ -221,7 +221,7 @@ impl Play {
                 {
                     found.insert(key.to_owned(), number(&value).expect("clients store numbers"));
                 }
-                Ok::<_, crate::storage::Error>(())
+                Ok::<_, kvstore_storage::engine::Error>(())
             };
             rows.read(KeyRange::ALL, note).ok()?;
         }

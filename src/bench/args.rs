@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::ArgPredicate;
+use kvstore_net::Endpoint;
+use kvstore_net::tls::CallerSecurity;
 
 use super::Error;
 use super::wire::{KEY_PREFIX, Messages};
 use super::workload::Mix;
-use crate::net::Endpoint;
-use crate::net::tls::CallerSecurity;
 
 /// Argument limits, which bound the client's memory use.
 const IN_FLIGHT_MAX: usize = 100_000;
 const CONNECTIONS_MAX: usize = 10_000;
 const THREADS_MAX: usize = 256;
 const VALUE_BYTES_MAX: u64 = 1 << 20;
-const KEY_BYTES_MAX: usize = crate::types::KEY_BYTES_MAX;
+const KEY_BYTES_MAX: usize = kvstore_core::types::KEY_BYTES_MAX;
 const ROUNDS_MAX: u32 = 1_000;
 const RATE_MAX: f64 = 1e8;
 
@@ -184,14 +184,14 @@ fn security(directory: &str) -> Result<CallerSecurity, String> {
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    crate::config::size(text).ok_or_else(|| "expected bytes, such as 100 or 4KB".to_owned())
+    kvstore_config::size(text).ok_or_else(|| "expected bytes, such as 100 or 4KB".to_owned())
 }
 
 /// Parses a duration as the other commands do: a bare number means seconds.
 fn duration(text: &str) -> Result<Duration, String> {
     let bare = text.bytes().all(|byte| byte.is_ascii_digit());
     let text = if bare { format!("{text}s") } else { text.to_owned() };
-    crate::config::duration(&text)
+    kvstore_config::duration(&text)
         .ok_or_else(|| "expected a whole number with ms, s, m or h, such as 5s".to_owned())
 }
 

@@ -3,11 +3,11 @@
 use bytes::{Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use kvstore_net::Endpoint;
+use kvstore_net::tls::{CallerSecurity, connect_as, plaintext_hint};
 
 use super::Error;
 use super::tally::Failure;
-use crate::net::Endpoint;
-use crate::net::tls::{CallerSecurity, connect_as, plaintext_hint};
 
 /// The HTTP/2 flow control windows are large enough that they never delay a response.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;

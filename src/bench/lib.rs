@@ -37,10 +37,6 @@ mod wire;
 mod worker;
 mod workload;
 
-use kvstore_internal_config as config;
-use kvstore_internal_core::types;
-use kvstore_internal_net::net;
-
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

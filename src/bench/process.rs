@@ -2,22 +2,21 @@
 //! starts.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
+use kvstore_net::Endpoint;
+use kvstore_net::tls::CallerSecurity;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::args::temporary_directory;
 use super::{Error, system};
-use crate::net::Endpoint;
-use crate::net::tls::CallerSecurity;
 
 /// The timeout for the server to start or stop.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,13 +10,13 @@ use http::{Method, Request};
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use kvstore_net::{self as net, Endpoint};
 use serde::Deserialize;
 
 use super::Error;
 use super::tally::Failure;
 use super::wire::{BenchOp, InvalidResponse, KEY_PREFIX, Messages, check_count};
 use super::worker::Caller;
-use crate::net::{self, Endpoint};
 
 /// A pool of connections.
 pub(super) struct Rest<'a> {

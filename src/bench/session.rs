@@ -212,16 +212,16 @@ mod tests {
     use std::sync::atomic::AtomicBool;
     use std::time::Duration;
 
+    use kvstore_net::proto::v1::session_request::Operation;
+    use kvstore_net::proto::v1::{
+        GetResponse, PutResponse, SessionRequest, SessionResponse, get_response, session_response,
+    };
     use prost::Message as _;
 
     use super::super::args::Plan;
     use super::super::schedule::Schedule;
     use super::super::workload::KnownKeys;
     use super::*;
-    use kvstore_internal_net::proto::v1::session_request::Operation;
-    use kvstore_internal_net::proto::v1::{
-        GetResponse, PutResponse, SessionRequest, SessionResponse, get_response, session_response,
-    };
 
     fn plan(workload: &str) -> Plan {
         #[derive(clap::Parser)]

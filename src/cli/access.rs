@@ -12,21 +12,21 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use kvstore_core::access::{ADMIN, ANONYMOUS, OBSERVER, READER, TOKEN, TokenHash, make_token};
+use kvstore_net::proto::admin::{
+    AddTokenRequest, DeleteRoleRequest, DeleteTokenRequest, DeleteUserRequest, GetAccessRequest,
+    Names, SetRoleRequest, SetUserRequest, WhoAmIRequest,
+};
+use kvstore_net::tls::CA;
+use kvstore_tools::args::ttl;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, print_message};
 use serde_json::json;
 
 use self::password::PasswordArgs;
 use self::prefixes::{PrefixFormat, add_etcd_spellings, is_ascii};
 use super::admin::{InspectArgs, pair, row};
-use super::args::ttl;
 use super::cert::share_a_certificate;
-use super::error::{Error, Result};
-use super::output::{Output, print_message};
-use crate::access::{ADMIN, ANONYMOUS, OBSERVER, READER, TOKEN, TokenHash, make_token};
-use crate::net::tls::CA;
-use crate::proto::admin::{
-    AddTokenRequest, DeleteRoleRequest, DeleteTokenRequest, DeleteUserRequest, GetAccessRequest,
-    Names, SetRoleRequest, SetUserRequest, WhoAmIRequest,
-};
 
 /// `kvstore user ...`.
 #[derive(Subcommand)]

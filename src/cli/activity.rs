@@ -1,13 +1,13 @@
 //! `activity`: lists the busiest keys and users.
 
+use kvstore_net::proto::v1::{Activity, GetActivityRequest, GetActivityResponse};
+use kvstore_tools::error::Result;
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{Output, print_message, size, to_count};
 use serde_json::{Value, json};
 
 use super::admin::{InspectArgs, row};
-use super::error::Result;
 use super::findings::list_nodes;
-use super::notation::Notation;
-use super::output::{Output, print_message, size, to_count};
-use crate::proto::v1::{Activity, GetActivityRequest, GetActivityResponse};
 
 pub(super) const HELP: &str = "The rates are estimates from samples of the last 10 to 20 seconds, and include rejected writes.
 Needs the observer role. A key that you may not read appears as (hidden).";

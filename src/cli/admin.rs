@@ -3,22 +3,22 @@
 use std::fmt::Display;
 
 use futures::future::try_join;
-use serde_json::{Map, Value, json};
-use tonic::Code;
-
-use super::args::{Connection, OutputArgs};
-use super::error::{Error, Result};
-use super::findings::Finding;
-use super::output::{Output, age, count, print_message, size, time, to_count, visible};
-use super::{encryption, pending_split, shard_count};
-use crate::net::{Client, Failure};
-use crate::proto::admin::{
+use kvstore_net::proto::admin::{
     CompactRequest, FlushRequest, GetClusterHealthRequest, GetClusterHealthResponse,
     GetEncryptionResponse, ListSlowRequest, ListSlowResponse, SlowCall, StatusRequest,
     StatusResponse, WriteStages,
 };
-use crate::proto::v1::{StatsRequest, StatsResponse};
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_net::proto::v1::{StatsRequest, StatsResponse};
+use kvstore_net::{Client, Failure};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_tools::args::{Connection, OutputArgs};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, age, count, print_message, size, time, to_count, visible};
+use serde_json::{Map, Value, json};
+use tonic::Code;
+
+use super::findings::Finding;
+use super::{encryption, pending_split, shard_count};
 
 /// Output and connection options shared by the administrative commands.
 #[derive(clap::Args)]
@@ -156,7 +156,7 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
     operations.sort();
 
     if json {
-        let shard = |shard: &crate::proto::v1::ShardStats| {
+        let shard = |shard: &kvstore_net::proto::v1::ShardStats| {
             json!({
                 "shard": shard.shard,
                 "keys": to_count(shard.keys),

@@ -1,15 +1,15 @@
 //! `aggregate`: sums, minimums, maximums and averages of fields.
 
-use kvstore_internal_transfer::table::print_table;
+use kvstore_net::proto::v1::{AggregateGroup, AggregateRequest, FieldTotals};
+use kvstore_tools::args::{Connection, ConsistencyArgs, TableFormat, TableOutputArgs};
+use kvstore_tools::document::{compact, is_widely_readable};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, print_message, quoted, visible};
+use kvstore_tools::table::print_table;
 
-use super::args::{Connection, ConsistencyArgs, TableFormat, TableOutputArgs};
-use super::document::{compact, is_widely_readable};
-use super::error::{Error, Result};
 use super::filter::{Pointers, field, field_list};
-use super::output::{Output, print_message, quoted, visible};
 use super::query::Plan;
 use super::selection::SelectionArgs;
-use crate::proto::v1::{AggregateGroup, AggregateRequest, FieldTotals};
 
 const HELP: &str =
     "Sums are exact. A document is skipped for a field that is missing or not a number.

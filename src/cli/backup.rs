@@ -13,26 +13,26 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
+use kvstore_backup::points::check_points;
+use kvstore_backup::{
+    self as backup, BackupListing, BackupManifest, BackupTarget, Consistency, Key, Manifest,
+    PruneSummary, Retention, VerifyReport,
+};
+use kvstore_core::cluster::RetentionPolicy;
+use kvstore_core::error::Reason;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::CreateBackupRequest;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::args::{Connection, OutputArgs, period_or_zero};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, age, count, print_message, size, to_count};
+use kvstore_tools::progress::Bar;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use self::restore::{RESTORE_HELP, Restore};
 use self::schedule::{SCHEDULE_HELP, Schedule};
-use super::args::{Connection, OutputArgs, period_or_zero};
 use super::confirmation::ConfirmationArgs;
-use super::error::{Error, Result};
-use super::output::{Output, age, count, print_message, size, to_count};
-use super::progress::Bar;
-use crate::backup::points::check_points;
-use crate::backup::{
-    self, BackupListing, BackupManifest, BackupTarget, Consistency, Key, Manifest, PruneSummary,
-    Retention, VerifyReport,
-};
-use crate::cluster::RetentionPolicy;
-use crate::error::Reason;
-use crate::net::Client;
-use crate::proto::admin::CreateBackupRequest;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// `kvstore backup ...`.
 #[derive(Subcommand)]
@@ -116,7 +116,9 @@ pub(super) struct KeyArgs {
 impl KeyArgs {
     async fn open(&self, place: &str) -> Result<BackupTarget> {
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
-        if let Some(weakness) = self.key_file.as_deref().and_then(encryption::key_file_weakness) {
+        if let Some(weakness) =
+            self.key_file.as_deref().and_then(kvstore_encryption::key_file_weakness)
+        {
             print_message(&format!("warning: {weakness}"));
         }
 
@@ -453,7 +455,7 @@ impl Prune {
                 "--cluster {prefix:?} matches {} clusters in this location, but must match one; see `kvstore backup list`",
                 clusters.len()
             );
-            return Err(crate::error::Error::new(Reason::InvalidRequest, message).into());
+            return Err(kvstore_core::error::Error::new(Reason::InvalidRequest, message).into());
         }
         Ok(clusters.pop_first())
     }

@@ -26,16 +26,16 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Subcommand;
-
-pub(super) use self::rotate::share_a_certificate;
-use super::args::OutputArgs;
-use super::error::{Error, Result};
-use super::output::Output;
-use crate::cluster::is_name;
-use crate::net::tls::{
+use kvstore_core::cluster::is_name;
+use kvstore_net::tls::{
     Authority, CA, CERTIFICATE, Files, IssuedCertificate, KEY, SECRET, Subject, is_host,
 };
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_tools::args::OutputArgs;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::Output;
+
+pub(super) use self::rotate::share_a_certificate;
 
 /// File name of the CA's private key.
 const CA_KEY: &str = "ca.key";

@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
+use kvstore_net::proto::admin::{
+    GetCheckRequest, GroupCheck, ReplicaCheck, StartCheckRequest, StartCheckResponse,
+};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, count, size, visible};
 use serde_json::{Value, json};
 
 use super::admin::{InspectArgs, row};
-use super::error::{Error, Result};
-use super::output::{Output, count, size, visible};
-use crate::net::{Client, Failure};
-use crate::proto::admin::{
-    GetCheckRequest, GroupCheck, ReplicaCheck, StartCheckRequest, StartCheckResponse,
-};
 
 /// Pause after a poll that returned nothing new.
 const POLL_PAUSE: Duration = Duration::from_millis(200);

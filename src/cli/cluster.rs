@@ -1,21 +1,21 @@
 //! Cluster administration commands: `node`, `shard` and `cluster`. Any node can serve them.
 
 use clap::Subcommand;
-use serde_json::{Value, json};
-
-use super::admin::{InspectArgs, cluster_health, mark_estimate, pair, row};
-use super::args::period_or_zero;
-use super::error::Result;
-use super::output::{Output, age, print_message, size, to_count};
-use super::{check, cordon, links, pending_split, recover, split};
-use crate::api::SPLITTING;
-use crate::proto::admin::{
+use kvstore_api::SPLITTING;
+use kvstore_net::proto::admin::{
     AddNodeRequest, ClusterSettings, DrainNodeRequest, FinishUpgradeRequest,
     GetClusterSettingsRequest, LeaderZones, ListNodesRequest, ListShardsRequest, MoveLeaderRequest,
     Node, RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard, ShardChange,
     UncordonNodeRequest, UpdateClusterSettingsRequest,
 };
-use crate::proto::v1::StatsRequest;
+use kvstore_net::proto::v1::StatsRequest;
+use kvstore_tools::args::period_or_zero;
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Output, age, print_message, size, to_count};
+use serde_json::{Value, json};
+
+use super::admin::{InspectArgs, cluster_health, mark_estimate, pair, row};
+use super::{check, cordon, links, pending_split, recover, split};
 
 /// Maximum length of a node's detail text within the table.
 const DETAIL_CHARS_MAX: usize = 80;

@@ -2,15 +2,14 @@
 
 use std::io::Write as _;
 
+use kvstore_config::Setting;
+use kvstore_net::proto::admin::{ConfigValue, GetConfigRequest};
+use kvstore_net::tls::CallerSecurity;
+use kvstore_net::{Client, Endpoint};
+use kvstore_tools::args::{ConfigArgs, OutputArgs, security};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::Output;
 use serde_json::{Value, json};
-
-use super::args::{ConfigArgs, OutputArgs, security};
-use super::error::{Error, Result};
-use super::output::Output;
-use crate::config::Setting;
-use crate::net::tls::CallerSecurity;
-use crate::net::{Client, Endpoint};
-use crate::proto::admin::{ConfigValue, GetConfigRequest};
 
 const HELP: &str =
     "Without --endpoint, shows the configuration that `kvstore serve` would use with the same options.
@@ -56,8 +55,8 @@ impl Args {
             })?;
             found.values.into_iter().map(ConfigRow::from).collect()
         } else {
-            let settings = crate::server::resolve_etcd_mode(&self.config.load()?)?;
-            crate::server::read_keyring(&settings)?;
+            let settings = kvstore_server::resolve_etcd_mode(&self.config.load()?)?;
+            kvstore_server::read_keyring(&settings)?;
             for warning in settings.warnings {
                 // Ignore a closed pipe.
                 let _ = writeln!(std::io::stderr(), "kvstore: {warning}");

@@ -6,15 +6,14 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use kvstore_net::proto::v1::ScanRequest;
+use kvstore_net::{Client, Failure};
+use kvstore_tools::args::OutputArgs;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, count, is_confirmed};
 use serde_json::Value;
 use tokio::time::timeout;
 use tonic::Code;
-
-use super::args::OutputArgs;
-use super::error::{Error, Result};
-use super::output::{Output, count, is_confirmed};
-use crate::net::{Client, Failure};
-use crate::proto::v1::ScanRequest;
 
 /// How long a preview counts. It exceeds the default timeout, so that an outage appears as an error.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,11 +1,11 @@
 //! `node cordon`, which succeeds only if the node is safe to stop.
 
+use kvstore_net::proto::admin::CordonNodeRequest;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::Output;
 use serde_json::json;
 
 use super::admin::InspectArgs;
-use super::error::{Error, Result};
-use super::output::Output;
-use crate::proto::admin::CordonNodeRequest;
 
 pub(super) async fn run(
     id: &str,

@@ -1,15 +1,15 @@
 //! `delete` removes one key, several keys, or all keys of a range.
 
 use futures::{StreamExt as _, stream};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{DeleteRangeRequest, DeleteRequest, ScanRequest};
+use kvstore_tools::args::{CommentArgs, Connection, OutputArgs};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{Output, count};
 use serde_json::json;
 
-use super::args::{CommentArgs, Connection, OutputArgs};
 use super::confirmation::{ConfirmationArgs, Preview, print_dry_run};
-use super::error::{Error, Result};
-use super::notation::Notation;
-use super::output::{Output, count};
-use crate::net::Client;
-use crate::proto::v1::{DeleteRangeRequest, DeleteRequest, ScanRequest};
 
 /// Maximum deletes in flight.
 const DELETES_MAX: usize = 64;

@@ -11,15 +11,15 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 use std::{env, io};
 
+use kvstore_net::proto::admin::StatusRequest;
+use kvstore_net::{Client, Endpoint};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, print_message};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use super::admin::row;
-use super::error::{Error, Result};
-use super::output::{Output, print_message};
-use crate::net::{Client, Endpoint};
-use crate::proto::admin::StatusRequest;
 
 const HOST: &str = "127.0.0.1";
 

@@ -17,24 +17,24 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures::future::{join_all, join4};
+use kvstore_net::Endpoint;
+use kvstore_net::proto::admin::{
+    Alarm, GetClusterHealthRequest, GetClusterHealthResponse, GetClusterSettingsRequest,
+    ListNodesRequest, ListShardsRequest, Node, NodeHealth, ObserveRequest, ObserveResponse,
+    StatusRequest,
+};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::args::{ConfigArgs, Connection};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, count};
 use serde_json::{Value, json};
 use tonic::Code;
 
 use self::network::Network;
 use self::space::LargestFolders;
 use super::admin::{InspectArgs, cluster_health, request_health};
-use super::args::{ConfigArgs, Connection};
-use super::error::{Error, Result};
 use super::findings::Finding;
-use super::output::{Output, count};
 use super::{pending_split, shard_count};
-use crate::net::Endpoint;
-use crate::proto::admin::{
-    Alarm, GetClusterHealthRequest, GetClusterHealthResponse, GetClusterSettingsRequest,
-    ListNodesRequest, ListShardsRequest, Node, NodeHealth, ObserveRequest, ObserveResponse,
-    StatusRequest,
-};
-use crate::util::time::{Clock as _, SystemClock};
 
 pub(super) const HELP: &str =
     "Collects alarms from all nodes, and checks their links to each other and to this machine. On a node's
@@ -387,8 +387,9 @@ fn compare(clocks: &[Offset]) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::admin::SilentNode;
+
     use super::*;
-    use crate::proto::admin::SilentNode;
 
     #[test]
     fn clock_skew_beyond_the_uncertainty_is_reported() {

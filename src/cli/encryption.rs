@@ -1,16 +1,16 @@
 //! Requests the cluster's state of encryption at rest, and formats that state for `status`.
 
-use encryption::PLAINTEXT;
+use kvstore_encryption::PLAINTEXT;
+use kvstore_net::proto::admin::{
+    GetEncryptionRequest, GetEncryptionResponse, KeySummary, KeyUsage, NodeEncryption, SilentNode,
+};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::output::size;
 use serde_json::{Value, json};
 use tonic::Code;
 
 use super::admin::pair;
 use super::findings::list_nodes;
-use super::output::size;
-use crate::net::{Client, Failure};
-use crate::proto::admin::{
-    GetEncryptionRequest, GetEncryptionResponse, KeySummary, KeyUsage, NodeEncryption, SilentNode,
-};
 
 /// Returns `None` if no responding node has a key, or if the contacted node runs an older release.
 pub(super) async fn request(client: &Client) -> Result<Option<GetEncryptionResponse>, Failure> {

@@ -4,18 +4,18 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use clap::builder::PossibleValuesParser;
+use kvstore_backup::points::format_time;
+use kvstore_db::node::events::EventKind;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{ClusterEvent, ListEventsRequest};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::args::period;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, print_message, visible};
 use serde_json::{Value, json};
 use tonic::Code;
 
 use super::admin::{InspectArgs, row};
-use super::args::period;
-use super::error::{Error, Result};
-use super::output::{Output, print_message, visible};
-use crate::backup::points::format_time;
-use crate::net::Client;
-use crate::node::events::EventKind;
-use crate::proto::admin::{ClusterEvent, ListEventsRequest};
-use crate::util::time::{Clock as _, SystemClock};
 
 const HELP: &str = "Examples:
   kvstore events

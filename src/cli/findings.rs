@@ -1,8 +1,7 @@
 //! Problems reported by `doctor`, `top` and `status`, and their formatting.
 
+use kvstore_net::proto::admin::Alarm;
 use serde_json::{Value, json};
-
-use crate::proto::admin::Alarm;
 
 /// Maximum number of nodes listed by name. The rest are shown as a count.
 const NODES_SHOWN: usize = 5;

@@ -1,12 +1,12 @@
 //! `usage`: lists the keys and bytes below a prefix by folder, like `du`.
 
+use kvstore_net::proto::v1::{FolderUsage, GetUsageRequest, GetUsageResponse};
+use kvstore_tools::error::Result;
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{Output, size};
 use serde_json::{Value, json};
 
 use super::admin::{InspectArgs, mark_estimate, row};
-use super::error::Result;
-use super::notation::Notation;
-use super::output::{Output, size};
-use crate::proto::v1::{FolderUsage, GetUsageRequest, GetUsageResponse};
 
 pub(super) const HELP: &str =
     "SIZE is that of the keys and their current values, in one replica and before compression.

@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use kvstore_core::types::as_text;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{GetKeyHistoryRequest, KeyChange};
+use kvstore_tools::args::{Connection, OutputArgs};
+use kvstore_tools::document::indent;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::{Notation, etcd_key};
+use kvstore_tools::output::{Output, print_message, size};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use similar::TextDiff;
-
-use super::args::{Connection, OutputArgs};
-use super::document::indent;
-use super::error::{Error, Result};
-use super::notation::{Notation, etcd_key};
-use super::output::{Output, print_message, size};
-use crate::net::Client;
-use crate::proto::admin::{GetKeyHistoryRequest, KeyChange};
-use crate::types::as_text;
 
 const HELP: &str =
     "The history reaches back to the last compaction. JSON is indented before it is compared.

@@ -3,21 +3,21 @@
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use kvstore_core::cluster::KeyPattern;
 use kvstore_json::Field;
+use kvstore_net::proto::v1::{
+    Consistency, CreateIndexRequest, DropIndexRequest, GetRingRequest, Index, ListIndexesRequest,
+    RangeRequest,
+};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::args::{Connection, OutputArgs};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, age, count, print_message, size, visible};
 use serde_json::{Value, json};
 use tonic::Code;
 
 use super::admin::row;
-use super::args::{Connection, OutputArgs};
-use super::error::{Error, Result};
 use super::filter::{Expressions, check_index, expression, expression_list};
-use super::output::{Output, age, count, print_message, size, visible};
-use crate::cluster::KeyPattern;
-use crate::net::{Client, Failure};
-use crate::proto::v1::{
-    Consistency, CreateIndexRequest, DropIndexRequest, GetRingRequest, Index, ListIndexesRequest,
-    RangeRequest,
-};
 
 /// The time between progress messages on a terminal.
 const PROGRESS_INTERVAL_TERMINAL: Duration = Duration::from_secs(2);

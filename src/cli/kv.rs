@@ -6,19 +6,19 @@ use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 
+use kvstore_api::etcd_value;
+use kvstore_core::types::Value;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{GetRequest, PutRequest, put_request};
+use kvstore_storage::util::text;
+use kvstore_tools::args::{CommentArgs, Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{Content, Item, Output};
 use serde_json::json;
 
-use super::args::{CommentArgs, Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
-use super::error::{Error, Result};
 use super::filter::field;
 use super::key_history::{item_at, past_item, point_in_time};
-use super::notation::Notation;
-use super::output::{Content, Item, Output};
-use crate::api::etcd_value;
-use crate::net::Client;
-use crate::proto::v1::{GetRequest, PutRequest, put_request};
-use crate::types::Value;
-use crate::util::text;
 
 /// Maximum size of a value read from a file or pipe. No node can be configured to accept more.
 const VALUE_BYTES_MAX: u64 = 64 << 20;
@@ -109,7 +109,7 @@ pub(super) fn print_version(version: u64, form: &OutputArgs, output: &mut Output
 }
 
 /// Replaces the API-oriented advice in an `INVALID_JSON` error with advice for the command line.
-fn with_hint(mut failure: crate::net::Failure) -> Error {
+fn with_hint(mut failure: kvstore_net::Failure) -> Error {
     if failure.reason == "INVALID_JSON" {
         let why = failure.message.split("; a value ").next().unwrap_or_default();
         failure.message = format!(r#"{why}; write text as '"hello"', or store bytes with --raw"#);

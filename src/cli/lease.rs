@@ -2,19 +2,19 @@
 //!
 //! Lease ids are strings in JSON output, because many JSON tools round 63-bit numbers.
 
-use serde_json::{Value, json};
-
-use super::args::{Connection, OutputArgs, lease_id, ttl};
-use super::confirmation::{ConfirmationArgs, Preview};
-use super::error::{Error, Result};
-use super::output::{Output, count, print_message, visible};
-use crate::access::ANONYMOUS;
-use crate::net::{Client, Failure};
-use crate::proto::admin::{GetAccessRequest, RevokeLeasesRequest};
-use crate::proto::v1::{
+use kvstore_core::access::ANONYMOUS;
+use kvstore_net::proto::admin::{GetAccessRequest, RevokeLeasesRequest};
+use kvstore_net::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, Lease, ListLeasesRequest, RenewLeasesRequest,
     RevokeLeaseRequest,
 };
+use kvstore_net::{Client, Failure};
+use kvstore_tools::args::{Connection, OutputArgs, lease_id, ttl};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, count, print_message, visible};
+use serde_json::{Value, json};
+
+use super::confirmation::{ConfirmationArgs, Preview};
 
 /// `kvstore lease`.
 #[derive(clap::Subcommand)]

@@ -64,18 +64,19 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use kvstore_internal_cli_common::{args, document, error, notation, output, progress};
-use kvstore_internal_transfer::{batch, engine};
-
-use self::args::ConfigArgs;
+use kvstore_bench as bench;
+use kvstore_server as server;
+use kvstore_server::monitoring::build_stamp;
+use kvstore_tools::args::ConfigArgs;
 #[cfg(any(test, feature = "testing"))]
-pub use self::batch::fuzzing::import as fuzz_import;
-use self::error::{Error, Result};
+pub use kvstore_tools::batch::fuzzing::import as fuzz_import;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::NativeKeyWarning;
+use kvstore_tools::output::{Output, print_message};
+use kvstore_tools::{batch, engine};
+
 #[cfg(any(test, feature = "testing"))]
 pub use self::filter::fuzzing::field_syntax as fuzz_field_syntax;
-use self::notation::NativeKeyWarning;
-use self::output::{Output, print_message};
-use crate::{bench, build_stamp, server};
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let stamp = build_stamp::current();

@@ -1,10 +1,10 @@
 //! `node links`: lists the state and round-trip time of the link between each pair of nodes.
 
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Output, print_message, time};
 use serde_json::json;
 
 use super::admin::{InspectArgs, cluster_health_with_links, row};
-use super::error::Result;
-use super::output::{Output, print_message, time};
 
 pub(super) async fn list(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let nodes = cluster_health_with_links(&look.connection.client()).await?.nodes;

@@ -4,15 +4,13 @@
 //! otherwise. Lines indented by two spaces are printed verbatim. A line break after a period is
 //! preserved.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
-
-use super::error::{Error, Result};
+use kvstore_tools::error::{Error, Result};
 
 const SECTION: &str = "1";
 
@@ -44,11 +42,11 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
 }
 
 fn page(command: &Command, parent: Option<&str>) -> io::Result<Vec<u8>> {
-    let built = crate::build_stamp::current()
+    let built = kvstore_server::monitoring::build_stamp::current()
         .time
         .split('T')
         .next()
-        .filter(|date| *date != crate::build_stamp::UNKNOWN);
+        .filter(|date| *date != kvstore_server::monitoring::build_stamp::UNKNOWN);
     let man = Man::new(command.clone().subcommand_help_heading("COMMANDS"))
         .title(name(command).to_uppercase())
         .section(SECTION)

@@ -1,20 +1,20 @@
 //! Describes an upcoming automatic split for `status`, `doctor` and `node list`, and after every
 //! command that can schedule the split.
 
+use kvstore_api::SPLITTING;
+use kvstore_backup::key_group_rule;
+use kvstore_core::cluster::{Capability, KeyGroups, ShardLayout};
+use kvstore_net::proto::admin::{
+    GetClusterSettingsRequest, GetConfigRequest, ListNodesRequest, ListShardsRequest, PendingSplit,
+};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Output, age, print_message};
 use serde_json::{Value, json};
 
 use super::admin::cluster_health;
-use super::error::Result;
 use super::findings::Finding;
-use super::output::{Output, age, print_message};
 use super::shard_count::resharding_notice;
-use crate::api::SPLITTING;
-use crate::backup::key_group_rule;
-use crate::cluster::{Capability, KeyGroups, ShardLayout};
-use crate::net::{Client, Failure};
-use crate::proto::admin::{
-    GetClusterSettingsRequest, GetConfigRequest, ListNodesRequest, ListShardsRequest, PendingSplit,
-};
 
 const POSTPONE_COMMAND: &str = "kvstore cluster split --postpone 24h";
 

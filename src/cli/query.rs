@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::error::{Result, write_command};
-use super::output::{Output, count, print_message};
-use crate::net::Client;
-use crate::proto::v1::{QueryPlan, QueryRequest, QueryResponse};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{QueryPlan, QueryRequest, QueryResponse};
+use kvstore_tools::error::{Result, write_command};
+use kvstore_tools::output::{Output, count, print_message};
 
 /// The server's default page size. A larger limit is not sent as the page size, because it could
 /// exceed the server's maximum.

@@ -4,21 +4,21 @@ mod blocked;
 
 use std::time::Duration;
 
+use kvstore_core::cluster::KeyPattern;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{
+    DeleteQuotaRequest, ListQuotasRequest, ListTenantsRequest, Quota, SetQuotaRequest, TenantUsage,
+};
+use kvstore_tools::args::Connection;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{Output, count, print_message, size};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tonic::Code;
 
 use super::admin::{InspectArgs, row};
-use super::args::Connection;
 use super::confirmation::{ConfirmationArgs, Preview, is_outage, print_dry_run};
-use super::error::{Error, Result};
-use super::notation::Notation;
-use super::output::{Output, count, print_message, size};
-use crate::cluster::KeyPattern;
-use crate::net::Client;
-use crate::proto::v1::{
-    DeleteQuotaRequest, ListQuotasRequest, ListTenantsRequest, Quota, SetQuotaRequest, TenantUsage,
-};
 
 const SET_HELP: &str = "Examples:
   kvstore quota set --pattern 'tenants/*/' --max-bytes 100MB --max-keys 100000
@@ -110,7 +110,7 @@ pub(super) struct Set {
 }
 
 fn parse_size(text: &str) -> std::result::Result<u64, &'static str> {
-    crate::config::size(text).ok_or("expected a whole number of bytes, or a size such as 100MB")
+    kvstore_config::size(text).ok_or("expected a whole number of bytes, or a size such as 100MB")
 }
 
 impl Set {

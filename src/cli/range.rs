@@ -1,21 +1,23 @@
 //! `range`, `scan`, `ls` and `count`: read a range of keys.
 
-use kvstore_internal_transfer::export::{Export, ExportFormat, LineFormat, page_lines};
-use kvstore_internal_transfer::table::CsvExport;
-use serde_json::{Value, json};
-
-use super::args::{
+use kvstore_backup::points::format_time;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{
+    CountRequest, QueryRequest, RangeRequest, RangeResponse, ScanRequest,
+};
+use kvstore_tools::args::{
     Connection, ConsistencyArgs, OutputArgs, RawTextArgs, TableFormat, TableOutputArgs,
 };
-use super::error::Result;
+use kvstore_tools::error::Result;
+use kvstore_tools::export::{Export, ExportFormat, LineFormat, page_lines};
+use kvstore_tools::output::{Item, Output, print_message};
+use kvstore_tools::table::CsvExport;
+use serde_json::{Value, json};
+
 use super::filter::ProjectionArgs;
 use super::key_history::{PAST_PAGE_KEYS_MAX, page_at, point_in_time};
-use super::output::{Item, Output, print_message};
 use super::query::Pages;
 use super::selection::SelectionArgs;
-use crate::backup::points::format_time;
-use crate::net::Client;
-use crate::proto::v1::{CountRequest, QueryRequest, RangeRequest, RangeResponse, ScanRequest};
 
 /// Options for the order and the content of a listing.
 #[derive(clap::Args)]

@@ -2,16 +2,15 @@
 
 use std::path::PathBuf;
 
-use serde_json::json;
-
-use super::args::{ConfigArgs, OutputArgs};
-use super::error::{Error, Result};
-use super::output::{Output, age, count};
-use crate::backup::SavedSettings;
-use crate::cluster::{
+use kvstore_backup::SavedSettings;
+use kvstore_core::cluster::{
     Capability, ClusterState, NodeLifecycle, NodeName, Release, VersionGate as _, list,
 };
-use crate::server::{self, RecoveryReport, SurvivingCluster};
+use kvstore_server::{self as server, RecoveryReport, SurvivingCluster};
+use kvstore_tools::args::{ConfigArgs, OutputArgs};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, age, count};
+use serde_json::json;
 
 pub(super) const HELP: &str =
     "Runs offline: all nodes must be stopped. The listed directories are not modified. Each shard is copied

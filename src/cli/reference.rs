@@ -1,11 +1,10 @@
 //! `kvstore reference`: prints the settings, error reasons and alarms as JSON. The command is
 //! hidden, because it only serves `scripts/reference`, which generates the reference pages.
 
+use kvstore_config::{KEYS, environment_name};
+use kvstore_core::error::Reason;
+use kvstore_core::telemetry::alarms::DEFINITIONS;
 use serde_json::{Value, json};
-
-use crate::config::{KEYS, environment_name};
-use crate::error::Reason;
-use crate::telemetry::alarms::DEFINITIONS;
 
 pub(super) fn document() -> Value {
     let settings = KEYS.iter().map(|key| {
@@ -22,7 +21,7 @@ pub(super) fn document() -> Value {
     });
 
     let errors = Reason::ALL.map(|reason| {
-        let (grpc, http) = crate::api::codes(reason.kind());
+        let (grpc, http) = kvstore_api::codes(reason.kind());
         json!({
             "reason": reason.as_str(),
             "grpc": screaming_snake_case(&format!("{grpc:?}")),

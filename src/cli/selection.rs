@@ -1,15 +1,15 @@
 //! The options with which `range`, `scan`, `ls`, `count` and `aggregate` select keys.
 
 use kvstore_json::Field;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{FieldTest, MembershipTest, QueryRequest, RangeRequest};
+use kvstore_tools::args::TableFormat;
+use kvstore_tools::error::{Error, Result};
 
-use super::args::TableFormat;
-use super::error::{Error, Result};
 use super::filter::{
     DocumentTest, Expressions, Pointers, check_ordering, document_test, field_list, ordering,
     warn_of_other_types,
 };
-use crate::net::Client;
-use crate::proto::v1::{FieldTest, MembershipTest, QueryRequest, RangeRequest};
 
 /// Options that select keys.
 #[derive(clap::Args)]

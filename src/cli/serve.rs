@@ -3,10 +3,10 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::path;
 
-use super::args::ConfigArgs;
-use super::error::{Error, Result};
-use crate::config::{Config, Engine, NodeSettings};
-use crate::server;
+use kvstore_config::{Config, Engine, NodeSettings};
+use kvstore_server as server;
+use kvstore_tools::args::ConfigArgs;
+use kvstore_tools::error::{Error, Result};
 
 /// Serves a node until it is stopped.
 pub(super) fn serve(args: ConfigArgs) -> Result<()> {

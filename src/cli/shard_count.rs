@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use kvstore_backup::key_group_rule;
+use kvstore_net::proto::admin::{
+    GetClusterHealthResponse, NodeHealth, Resharding, ShardRecommendation,
+};
+use kvstore_tools::output::{count, to_count};
 use serde_json::{Value, json};
 
 use super::admin::pair;
-use super::output::{count, to_count};
-use crate::backup::key_group_rule;
-use crate::proto::admin::{GetClusterHealthResponse, NodeHealth, Resharding, ShardRecommendation};
 
 /// From this share, the rest of the copy depends on the clients' writes, so a percentage would mislead.
 const NEARLY_COPIED: f64 = 0.99;

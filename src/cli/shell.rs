@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::error::write_command;
+use kvstore_tools::error::write_command;
 
 /// An option's name and its value, which is quoted.
 pub(super) struct ShellOption<'a>(pub(super) &'a str, pub(super) &'a str);

@@ -4,24 +4,24 @@
 mod follow;
 mod preview;
 
+use kvstore_backup::key_group_rule;
+use kvstore_backup::points::format_time;
+use kvstore_core::cluster::{KeyGroups, ShardLayout};
+use kvstore_core::types::SHARDS_MAX;
+use kvstore_net::proto::admin::{
+    CancelSplitRequest, PostponeSplitRequest, PredictSplitRequest, PredictSplitResponse,
+    SplitClusterRequest, SplitClusterResponse,
+};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::args::period_or_zero;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, print_message};
 use serde_json::json;
 use tonic::Code;
 
 use self::follow::follow;
 use super::admin::InspectArgs;
-use super::args::period_or_zero;
 use super::confirmation::ConfirmationArgs;
-use super::error::{Error, Result};
-use super::output::{Output, print_message};
-use crate::backup::key_group_rule;
-use crate::backup::points::format_time;
-use crate::cluster::{KeyGroups, ShardLayout};
-use crate::net::{Client, Failure};
-use crate::proto::admin::{
-    CancelSplitRequest, PostponeSplitRequest, PredictSplitRequest, PredictSplitResponse,
-    SplitClusterRequest, SplitClusterResponse,
-};
-use crate::types::SHARDS_MAX;
 
 /// The options of `kvstore cluster split`.
 #[derive(clap::Args)]

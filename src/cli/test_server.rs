@@ -12,12 +12,11 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use kvstore_config::{self as config, NodeSettings, Sources};
+use kvstore_server::{self as server, ProcessOptions, StartupEvent};
+use kvstore_tools::error::{Error, Result};
 use rustix::process::{Signal, getpid, kill_process, setpgid};
 use serde_json::json;
-
-use super::error::{Error, Result};
-use crate::config::{self, NodeSettings, Sources};
-use crate::server::{self, ProcessOptions, StartupEvent};
 
 pub(super) const HELP: &str =
     "The node uses free ports and a temporary directory, and reads neither application.yml nor

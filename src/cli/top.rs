@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use kvstore_net::proto::admin::{
+    ListSlowRequest, ListSlowResponse, NodeFigures, ObserveRequest, ObserveResponse,
+};
+use kvstore_net::proto::v1::{GetActivityRequest, GetActivityResponse};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, count};
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::activity;
 use super::admin::{InspectArgs, row, show_slow, slow_call};
-use super::error::{Error, Result};
 use super::findings::Finding;
-use super::output::{Output, count};
-use crate::proto::admin::{
-    ListSlowRequest, ListSlowResponse, NodeFigures, ObserveRequest, ObserveResponse,
-};
-use crate::proto::v1::{GetActivityRequest, GetActivityResponse};
 
 /// The rows in each table of `--requests`.
 const REQUEST_ROWS: u8 = 5;
@@ -154,8 +154,9 @@ fn notes(answer: ObserveResponse) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::admin::{Alarm, SilentNode};
+
     use super::*;
-    use crate::proto::admin::{Alarm, SilentNode};
 
     #[test]
     fn overview_lists_nodes_and_then_alarms() {

@@ -4,16 +4,17 @@ mod changes;
 
 use std::io::{self, Read as _};
 
-use self::changes::Changes;
-use super::args::{CommentArgs, Connection, OutputArgs};
-use super::document::compact;
-use super::error::{Error, Result};
-use super::output::{Content, Item, Output, print_message};
-use crate::net::Client;
-use crate::proto::v1::{
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{
     Condition, GetRequest, Operation, OperationResult, PatchResponse, PutResponse, TouchResponse,
     TxnRequest, TxnResponse, condition, operation_result,
 };
+use kvstore_tools::args::{CommentArgs, Connection, OutputArgs};
+use kvstore_tools::document::compact;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Content, Item, Output, print_message};
+
+use self::changes::Changes;
 
 /// Maximum size of a transaction read from standard input. No node accepts a larger one.
 const REQUEST_BYTES_MAX: u64 = 1 << 30;
@@ -120,9 +121,9 @@ fn read(input: impl io::Read) -> Result<TxnRequest> {
     let mut bytes = Vec::new();
     let read = input.take(REQUEST_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|error| Error::Failed(format!("cannot read standard input: {error}")))?;
-    let text = crate::util::text::decode(bytes)
+    let text = kvstore_storage::util::text::decode(bytes)
         .map_err(|(at, wrong)| Error::Failed(format!("standard input, byte {at}: {wrong}")))?;
-    crate::api::parse_txn(text.as_bytes()).map_err(|error| {
+    kvstore_api::parse_txn(text.as_bytes()).map_err(|error| {
         Error::Failed(format!("standard input is not a valid JSON transaction: {error}"))
     })
 }

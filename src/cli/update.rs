@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use kvstore_net::proto::v1::{PatchRequest, TouchRequest, patch_request};
+use kvstore_storage::util::text;
+use kvstore_tools::args::{CommentArgs, Connection, OutputArgs, ttl};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::Output;
 use serde_json::value::RawValue;
 
-use super::args::{CommentArgs, Connection, OutputArgs, ttl};
-use super::error::{Error, Result};
 use super::kv::{print_version, value};
-use super::output::Output;
-use crate::proto::v1::{PatchRequest, TouchRequest, patch_request};
-use crate::util::text;
 
 /// `kvstore touch`.
 #[derive(clap::Args)]

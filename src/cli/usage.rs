@@ -12,13 +12,12 @@ use std::path::Path;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
-
-use super::error::{Error, Result};
-use crate::backup;
-use crate::bench::{Transport, Workload};
-use crate::cluster::KeyPattern;
-use crate::net::Endpoint;
-use crate::net::tls::CallerSecurity;
+use kvstore_backup as backup;
+use kvstore_bench::{Transport, Workload};
+use kvstore_core::cluster::KeyPattern;
+use kvstore_net::Endpoint;
+use kvstore_net::tls::CallerSecurity;
+use kvstore_tools::error::{Error, Result};
 
 /// The options that configure a node on this machine.
 const NODE_OPTIONS: [&str; 10] = [
@@ -364,7 +363,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::Cli;
 
     /// These command lines would use the default address, so they are only checked and never run.
     /// `tests/it/cli/usage.rs` runs the other cases against a node.

@@ -1,13 +1,13 @@
 //! `watch`: streams changes to keys.
 
-use kvstore_internal_transfer::changes::print_changes;
+use kvstore_net::proto::v1::WatchRequest;
+use kvstore_tools::args::{Connection, OutputArgs, OutputFormat, RawTextArgs};
+use kvstore_tools::changes::print_changes;
+use kvstore_tools::error::Result;
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{Output, print_message};
 
-use super::args::{Connection, OutputArgs, OutputFormat, RawTextArgs};
-use super::error::Result;
 use super::filter::{FilterArgs, ProjectionArgs};
-use super::notation::Notation;
-use super::output::{Output, print_message};
-use crate::proto::v1::WatchRequest;
 
 const HELP: &str = r#"Examples:
   kvstore watch --prefix jobs/

@@ -7,8 +7,9 @@
 
 use std::borrow::Cow;
 
+use kvstore_storage::util::text::{self, DecodeError};
+
 use super::yaml::YamlError;
-use crate::util::text::{self, DecodeError};
 
 /// Decoded text, with an optional warning about its encoding.
 pub(super) struct DecodedText {

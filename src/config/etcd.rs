@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::Capability;
+
 use super::keys::show_size;
 use super::layers::row;
 use super::{ConfigError, KEYS, NodeSettings, Origin, Problem, Setting};
-use crate::cluster::Capability;
 
 const ENABLED: &str = "kvstore.etcd.enabled";
 const PORT: &str = "kvstore.etcd.port";

@@ -45,12 +45,11 @@ mod value;
 mod volume;
 mod yaml;
 
-use kvstore_internal_core::cluster;
-use kvstore_storage::util;
-
 pub use cgroups::cores;
 pub use etcd::EtcdSettings;
 pub use keys::Key;
+use layers::{Item, Layers, Target, row};
+use memory::DerivedSetting;
 pub use memory::{DetectedMemory, Memory, memory};
 pub use names::environment_name;
 pub use problem::{ConfigError, Origin, Problem};
@@ -61,9 +60,6 @@ pub use settings::{
 };
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
-
-use layers::{Item, Layers, Target, row};
-use memory::DerivedSetting;
 
 /// Environment variables that share the server's `KVSTORE_` prefix, but configure the CLI and
 /// clients.

@@ -17,7 +17,7 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvstore_internal_core::cluster::KeyGroups;
+use kvstore_core::cluster::KeyGroups;
 
 use super::memory::Memory;
 

@@ -7,8 +7,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use kvstore_core::cluster::is_name;
+
 use super::settings::Member;
-use crate::cluster::is_name;
 
 /// Units of sizes, the longest first so that `KB` is not read as `B`.
 const SIZES: [(&str, u64); 9] = [

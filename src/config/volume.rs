@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::keys::show_size;
 use super::layers::row;
-use super::util::fs::{FileSystem as _, RealFileSystem};
 use super::{Engine, KEYS, NodeSettings, Origin};
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem};
 
 /// Derived sizes are multiples of this size.
 const GRANULE_BYTES: u64 = 256 << 10;

@@ -9,8 +9,9 @@ mod cause;
 use std::fmt;
 use std::time::Duration;
 
+use kvstore_storage::{engine, wal};
+
 pub use self::cause::Cause;
-use crate::{storage, wal};
 
 /// The result type used by every layer above the storage engines.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -480,7 +481,7 @@ impl Error {
 
     /// Converts the storage error of a failed **write** to OUTCOME_UNKNOWN, because the write may
     /// have been applied despite the error.
-    pub fn from_failed_write(error: &storage::Error) -> Self {
+    pub fn from_failed_write(error: &engine::Error) -> Self {
         // The engine does not know how much of the write reached the disk.
         Self::new(
             Reason::OutcomeUnknown,
@@ -491,9 +492,9 @@ impl Error {
     }
 }
 
-impl From<storage::Error> for Error {
-    fn from(error: storage::Error) -> Self {
-        use storage::Error as E;
+impl From<engine::Error> for Error {
+    fn from(error: engine::Error) -> Self {
+        use engine::Error as E;
         let reason = match &error {
             // The file and offset are meant for operators (admin calls and the log). `api/` hides
             // them from other clients.
@@ -510,7 +511,7 @@ impl From<storage::Error> for Error {
 
 impl From<wal::Error> for Error {
     fn from(error: wal::Error) -> Self {
-        storage::Error::from(error).into()
+        engine::Error::from(error).into()
     }
 }
 

@@ -9,5 +9,3 @@ pub mod operations;
 pub mod telemetry;
 pub mod ticket;
 pub mod types;
-
-use kvstore_storage::{storage, util, wal};

@@ -23,12 +23,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Result};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 pub use self::large_reads::{LargeRead, LargeReadPermit};
-use crate::error::{Error, Result};
 
 /// Suggested retry delay after a rejection. A saturated node completes most requests in this time.
 const RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -7,7 +7,7 @@
 #[cfg(any(test, feature = "simulation"))]
 use std::cell::Cell;
 
-use crate::util::time::Timestamp;
+use kvstore_storage::util::time::Timestamp;
 
 /// An injectable bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -16,11 +16,6 @@ pub mod shard;
 pub mod state_machine;
 pub mod tasks;
 #[cfg(test)]
-#[path = "../../../crates/storage/src/storage/lsm/testing.rs"]
+#[path = "../storage/engine/lsm/testing.rs"]
 mod test_allocator;
 pub mod test_mode;
-
-use kvstore_internal_core::{access, cluster, command, error, telemetry, ticket, types};
-use kvstore_internal_net::proto;
-use kvstore_internal_peers as peers;
-use kvstore_storage::{storage, util, wal};

@@ -1,11 +1,13 @@
-//! Outgoing connections. All of them are opened here or in `kvstore-client`, except that `backup`
-//! accesses object storage through a separate library.
+//! The network below the client API: outgoing connections, node TLS, the generated protobuf modules,
+//! and the transport between nodes.
 //!
-//! Used by `cli` (the public API client), `bench` (the load generator), `peers` (node-to-node
-//! traffic) and `server` (trace export).
+//! All outgoing connections are opened here or in `kvstore-client`, except that backups access object
+//! storage through a separate library.
 
 mod channel;
+pub mod peers;
 mod probe;
+pub mod proto;
 pub mod tls;
 
 pub use kvstore_client::Endpoint;

@@ -5,7 +5,7 @@ pub mod etcd_schema;
 mod methods;
 pub mod peer_codec;
 pub mod routes;
-#[path = "../../../clients/rust/src/proto/unary.rs"]
+#[path = "../../clients/rust/src/proto/unary.rs"]
 pub(crate) mod unary;
 
 pub use kvstore_client::proto::{admin, codec, v1};

@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kvstore_config::{self as config, NodeSettings, Sources};
+use kvstore_core::telemetry::Status;
+use kvstore_net::proto::admin::{ObserveRequest, ObserveResponse, StatusRequest};
+use kvstore_net::{Client, Endpoint};
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::config::{self, NodeSettings, Sources};
-use crate::net::{Client, Endpoint};
-use crate::proto::admin::{ObserveRequest, ObserveResponse, StatusRequest};
-use crate::server::Server;
-use crate::telemetry::Status;
+use crate::Server;
 
 /// Longest wait for an expected event.
 const TIMEOUT: Duration = Duration::from_secs(40);

@@ -14,16 +14,17 @@
 
 use std::sync::Arc;
 
-use super::Error;
-use super::identity::{ClusterRole, DataDirectory, Identity};
-use crate::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
-use crate::config::{Config, Engine};
-use crate::net::Endpoint;
-use crate::peers::{
+use kvstore_config::{Config, Engine};
+use kvstore_core::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::Endpoint;
+use kvstore_net::peers::{
     self, Addresses, JoinInfo, JoinResult, LocalPeer, PeerIdentity, PeerRejection, Reason, Secret,
 };
-use crate::tasks::spawn_blocking;
-use crate::util::fs::FileSystem;
+use kvstore_storage::util::fs::FileSystem;
+
+use super::Error;
+use super::identity::{ClusterRole, DataDirectory, Identity};
 
 /// Why a node that must not bootstrap a cluster is not serving yet.
 pub(super) const ONLY_JOINS: &str = "this node has no data and waits to join its cluster, because kvstore.cluster.initial-state is existing; kvstore.cluster.members or kvstore.cluster.join must list a running member. If the cluster has permanently lost its quorum, run kvstore cluster recover. To create an empty cluster, set kvstore.cluster.initial-state: new";
@@ -192,6 +193,10 @@ mod tests {
     use std::time::Duration;
 
     use futures::future::BoxFuture;
+    use kvstore_config::{Member, NodeSettings};
+    use kvstore_core::cluster::{Incarnation, JoiningNode, MembershipState};
+    use kvstore_net::peers::{AdmissionHandler, AdmissionResult, PeerService};
+    use kvstore_storage::util::fs::RealFileSystem;
     use parking_lot::Mutex;
     use tokio::runtime::Runtime;
     use tokio::sync::watch;
@@ -200,10 +205,6 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::cluster::{Incarnation, JoiningNode, MembershipState};
-    use crate::config::{Member, NodeSettings};
-    use crate::peers::{AdmissionHandler, AdmissionResult, PeerService};
-    use crate::util::fs::RealFileSystem;
 
     const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 

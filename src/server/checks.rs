@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use kvstore_config::Config;
+use kvstore_core::telemetry::{ComponentHealth, Health, Status};
+use kvstore_db::tasks::spawn;
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem};
 use tokio_util::sync::CancellationToken;
 
 use super::storage::Storage;
 use super::{Error, Server};
-use crate::config::Config;
-use crate::tasks::spawn;
-use crate::telemetry::{ComponentHealth, Health, Status};
-use crate::util::fs::{FileSystem as _, RealFileSystem};
 
 /// Registers the components that determine the node's health and readiness. Must be called on the
 /// runtime, because it spawns a task that polls them until `stopping` is cancelled.

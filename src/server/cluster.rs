@@ -13,7 +13,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use encryption::scratch_file_system;
+use kvstore_api::Member;
+use kvstore_api::readiness::{DAMAGED, Readiness};
+use kvstore_backup::{Agent, BackupServer};
+use kvstore_config::{Config, Engine, InitialState, NodeSettings, SyncMode};
+use kvstore_core::access::Access;
+use kvstore_core::cluster::{self, NodeName};
+use kvstore_core::error::Reason;
+use kvstore_core::telemetry::{ComponentHealth, ReplicaMetrics, Status};
+use kvstore_core::types::ShardId;
+use kvstore_db::node::{self, Inbound, LogLimits, Node, NodeOptions, PeerHandlers, ShardRoute};
+use kvstore_db::raft::log::LogStore;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Settings};
+use kvstore_db::router::{RemoteReadServer, Router};
+use kvstore_db::shard::Shard;
+use kvstore_db::tasks::{spawn, spawn_blocking};
+use kvstore_encryption::scratch_file_system;
+use kvstore_net::peers::transport::Transport as _;
+use kvstore_net::peers::{LocalPeer, PeerService, PeerTransport};
+use kvstore_net::tls::NodeSecurity;
+use kvstore_storage::engine::Environment;
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::{Clock, SystemClock};
+use kvstore_storage::wal::Level;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -21,39 +44,13 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::Error;
-use super::bootstrap;
 use super::identity::{self, DataDirectory, Probation};
-use super::log;
 use super::membership::{Admission, Membership, first_state};
 use super::secret_file::SecretFile;
 use super::sharding::{cpu_meter, initial_layout, split_policy};
-use super::staging;
-use crate::access::Access;
+use super::{Error, bootstrap, log, staging};
 use crate::admin::Observer;
-use crate::api::Member;
-use crate::api::readiness::{DAMAGED, Readiness};
-use crate::backup::{Agent, BackupServer};
-use crate::cluster::{self, NodeName};
-use crate::config::{Config, Engine, InitialState, NodeSettings, SyncMode};
-use crate::error::Reason;
 use crate::monitoring::{Components, readiness};
-use crate::net::tls::NodeSecurity;
-use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, PeerHandlers, ShardRoute};
-use crate::peers::transport::Transport as _;
-use crate::peers::{LocalPeer, PeerService, PeerTransport};
-use crate::raft::log::LogStore;
-use crate::raft::types::GroupId;
-use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Settings};
-use crate::router::{RemoteReadServer, Router};
-use crate::shard::Shard;
-use crate::storage::Environment;
-use crate::tasks::{spawn, spawn_blocking};
-use crate::telemetry::{ComponentHealth, ReplicaMetrics, Status};
-use crate::types::ShardId;
-use crate::util::fs::FileSystem;
-use crate::util::time::{Clock, SystemClock};
-use crate::wal::Level;
 
 /// A new replica catches up from log entries if the shard's log is at most this large. Otherwise it
 /// receives a snapshot.
@@ -405,7 +402,7 @@ impl Cluster {
 
         tracing::info!(
             cluster = %formed.cluster,
-            members = crate::cluster::list(formed.members.keys()),
+            members = kvstore_core::cluster::list(formed.members.keys()),
             "joined the cluster"
         );
         Ok(())

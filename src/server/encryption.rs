@@ -9,15 +9,15 @@ mod report;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use encryption::{Converter, EncryptedFileSystem, Exemptions, Inventory, Keyring};
+use kvstore_config::{Engine, NodeSettings};
+use kvstore_db::node;
+use kvstore_encryption::{Converter, EncryptedFileSystem, Exemptions, Inventory, Keyring};
+use kvstore_storage::util::fs::{FileSystem, RealFileSystem};
 
 pub(super) use self::conversion::start;
 use super::cluster::SNAPSHOTS;
 use super::identity::{self, records_encryption};
 use super::{Error, log, recovered_settings, restore};
-use crate::config::{Engine, NodeSettings};
-use crate::node;
-use crate::util::fs::{FileSystem, RealFileSystem};
 
 const SETTING: &str = "kvstore.storage.encryption.key-files";
 
@@ -101,13 +101,14 @@ pub fn encrypted_paths(data: &Path) -> Vec<PathBuf> {
 
 /// True if the settings list a key, so that the data directory may contain encrypted files.
 pub(super) fn has_keys(settings: &NodeSettings) -> bool {
-    settings.encryption_key_files.iter().any(|file| file != encryption::PLAINTEXT)
+    settings.encryption_key_files.iter().any(|file| file != kvstore_encryption::PLAINTEXT)
 }
 
 /// True if the node encrypts its data, and the operator has not allowed plaintext copies of that data.
 pub(super) fn forbids_plaintext_backups(settings: &NodeSettings) -> bool {
     let active = settings.encryption_key_files.first();
-    active.is_some_and(|file| file != encryption::PLAINTEXT) && !settings.allow_plaintext_backups
+    active.is_some_and(|file| file != kvstore_encryption::PLAINTEXT)
+        && !settings.allow_plaintext_backups
 }
 
 fn encrypting(keyring: Keyring, staging: Vec<PathBuf>) -> EncryptedFileSystem {

@@ -7,6 +7,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_api::connections::connection::Protocol;
+use kvstore_api::connections::listen::{Listener, Shared};
+use kvstore_api::{Api, EtcdPort, TraceLayer};
+use kvstore_config::{Engine, NodeSettings};
+use kvstore_core::telemetry::Health;
+use kvstore_db::node::Node;
+use kvstore_db::tasks::spawn;
+use kvstore_storage::util::fs::RealFileSystem;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -15,14 +23,6 @@ use super::cluster::Cluster;
 use super::identity::records_etcd_mode;
 use super::storage::Storage;
 use super::{Error, limits, ports};
-use crate::api::{Api, EtcdPort, TraceLayer};
-use crate::config::{Engine, NodeSettings};
-use crate::connections::connection::Protocol;
-use crate::connections::listen::{Listener, Shared};
-use crate::node::Node;
-use crate::tasks::spawn;
-use crate::telemetry::Health;
-use crate::util::fs::RealFileSystem;
 
 /// The delay between attempts to publish the port's URL.
 const PUBLISH_RETRY: Duration = Duration::from_millis(200);

@@ -5,11 +5,12 @@
 
 use std::path::PathBuf;
 
+use kvstore_backup::is_copy;
+use kvstore_config::Config;
+use kvstore_db::node::quarantined_paths;
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem};
+
 use super::Error;
-use crate::backup::is_copy;
-use crate::config::Config;
-use crate::node::quarantined_paths;
-use crate::util::fs::{FileSystem as _, RealFileSystem};
 
 /// With less free space, a full disk is the probable cause of a storage error.
 const STARTUP_BYTES: u64 = 1 << 20;

@@ -55,10 +55,18 @@ mod etcd_mode;
 mod probation;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
+use kvstore_config::{Config, InitialState, NodeSettings};
+use kvstore_core::cluster::{
+    Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardGroups,
+    ShardLayout, list,
+};
+use kvstore_core::types::GENERATION_STRIDE;
+use kvstore_storage::util::fs::{
+    DirLock, FileSystem, LOCK_FILE, inspect_sealed, read_sealed, write_sealed,
+};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -66,13 +74,6 @@ pub(super) use self::etcd_mode::records_etcd_mode;
 pub(super) use self::probation::Probation;
 use super::encryption::has_keys;
 use super::{Error, unused};
-use crate::cluster::{
-    Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardGroups,
-    ShardLayout, list,
-};
-use crate::config::{Config, InitialState, NodeSettings};
-use crate::types::GENERATION_STRIDE;
-use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, inspect_sealed, read_sealed, write_sealed};
 
 pub const FILE: &str = "identity.json";
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -567,7 +568,7 @@ impl Identity {
             Error::Foreign(format!(
                 "{} is damaged: {detail}; {}",
                 path.display(),
-                crate::node::RESTORE
+                kvstore_db::node::RESTORE
             ))
         };
 

@@ -20,13 +20,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Uri, header};
+use kvstore_api::connections::http_client::{self, HttpConnection};
+use kvstore_net::tls::CallerSecurity;
+use kvstore_net::{Endpoint, root};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
-
-use crate::connections::http_client::{self, HttpConnection};
-use crate::net::tls::CallerSecurity;
-use crate::net::{Endpoint, root};
 
 /// The pod's credentials. Its files `ca.crt` and `token` make it a client's security directory.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -6,6 +6,7 @@
 //!
 //! `shutdown` describes the steps of a shutdown and their deadlines.
 
+pub mod admin;
 #[cfg(test)]
 mod alarm_tests;
 mod bootstrap;
@@ -18,6 +19,7 @@ mod identity;
 mod kubernetes;
 mod log;
 mod membership;
+pub mod monitoring;
 mod populate;
 mod ports;
 mod process;
@@ -29,6 +31,9 @@ mod sharding;
 mod shutdown;
 mod staging;
 mod storage;
+#[cfg(test)]
+#[path = "../../tests/harness/ports.rs"]
+mod test_ports;
 mod unused;
 mod weak_secrets;
 
@@ -38,6 +43,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kvstore_api::connections::connection::Protocol;
+use kvstore_api::connections::listen::{self, Listener, Shared};
+use kvstore_api::connections::peer_streams::PeerStreamAcceptor;
+use kvstore_api::connections::tls::Tls;
+use kvstore_api::connections::traces::{self, Exporter};
+use kvstore_api::connections::workers::{Threads, Workers};
+use kvstore_api::{self as api, Api, InFlight, NodeContext, TraceLayer, Web};
+use kvstore_config::{Config, NodeSettings};
+use kvstore_core::telemetry::{Health, Metrics};
+use kvstore_core::types::RequestLimits;
+use kvstore_db::tasks::{spawn, spawn_blocking};
+use kvstore_net::proto::admin::ConfigValue;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -48,26 +65,16 @@ pub use self::etcd::resolve_etcd_mode;
 use self::etcd::{EtcdHandle, EtcdServer};
 pub use self::identity::FILE as IDENTITY;
 pub use self::kubernetes::run_controller;
-pub use self::process::{FILES_BESIDE_TABLES, raise_open_files};
-pub use self::process::{NO_RESTART_HELPS, ProcessOptions, StartupEvent, run_node, run_node_with};
+pub use self::process::{
+    FILES_BESIDE_TABLES, NO_RESTART_HELPS, ProcessOptions, StartupEvent, raise_open_files,
+    run_node, run_node_with,
+};
 pub use self::recover::{RecoveryReport, SurvivingCluster, recover_cluster};
 pub use self::restore::restore_node;
 use self::storage::Storage;
-use crate::admin::{self, AdminApi, Operations};
-use crate::api::{self, Api, InFlight, NodeContext, TraceLayer, Web};
-use crate::config::{Config, NodeSettings};
-use crate::connections::connection::Protocol;
-use crate::connections::listen::{self, Listener, Shared};
-use crate::connections::peer_streams::PeerStreamAcceptor;
-use crate::connections::tls::Tls;
-use crate::connections::traces::{self, Exporter};
-use crate::connections::workers::{Threads, Workers};
+use crate::admin::{AdminApi, Operations};
 use crate::monitoring::monitor::Monitor;
 use crate::monitoring::{actuator, metrics, resource_metrics};
-use crate::proto::admin::ConfigValue;
-use crate::tasks::{spawn, spawn_blocking};
-use crate::telemetry::{Health, Metrics};
-use crate::types::RequestLimits;
 
 /// An error that prevents a node from starting, running or stopping cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -409,7 +416,7 @@ fn limits(config: &Config) -> RequestLimits {
 }
 
 fn config_values(settings: &NodeSettings) -> Vec<ConfigValue> {
-    let value = |setting: &crate::config::Setting| ConfigValue {
+    let value = |setting: &kvstore_config::Setting| ConfigValue {
         key: setting.key.clone(),
         value: setting.value.clone(),
         origin: setting.origin.to_string(),

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kvstore_config::{Config, Engine};
+use kvstore_db::node;
+use kvstore_db::raft::log::{LogOptions, LogStore};
+use kvstore_storage::util::fs::{DAMAGED, FileSystem};
+
 use super::Error;
-use crate::config::{Config, Engine};
-use crate::node;
-use crate::raft::log::{LogOptions, LogStore};
-use crate::util::fs::{DAMAGED, FileSystem};
 
 /// Directory of the log within the data directory.
 pub(super) const LOG: &str = "raft";

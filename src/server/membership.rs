@@ -20,29 +20,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kvstore_config::{Config, Renew};
+use kvstore_core::cluster::{
+    ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
+    Settings, ShardGroups, Weight, Zone, automatic_factor, needs_renewal,
+};
+use kvstore_core::error::Reason;
+use kvstore_db::node::{self, Meta, Node, Origin};
+use kvstore_db::tasks::{spawn, spawn_blocking};
+use kvstore_net::Endpoint;
+use kvstore_net::peers::{
+    self, Addresses, AdmissionHandler, AdmissionResult, JoinInfo, LocalPeer, PeerRejection, join,
+    leads_here,
+};
+use kvstore_storage::util::fs::FileSystem;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::Error;
 use super::bootstrap::{self, about, form, seeds};
 use super::identity::{DataDirectory, Probation};
-use super::{recovered_settings, restore};
-use crate::cluster::{
-    ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
-    Settings, ShardGroups, Weight, Zone, automatic_factor, needs_renewal,
-};
-use crate::config::{Config, Renew};
-use crate::error::Reason;
-use crate::net::Endpoint;
-use crate::node::{self, Meta, Node, Origin};
-use crate::peers::{
-    self, Addresses, AdmissionHandler, AdmissionResult, JoinInfo, LocalPeer, PeerRejection, join,
-    leads_here,
-};
-use crate::tasks::{spawn, spawn_blocking};
-use crate::util::fs::FileSystem;
+use super::{Error, recovered_settings, restore};
 
 /// How long a member waits for the cluster state before it contacts its seeds. Also the delay
 /// between attempts to announce itself.
@@ -237,7 +236,7 @@ impl Membership {
 
         // The state of a restarted node may be older than the version that it has saved.
         let version = state.version.max(directory.identity.cluster_version);
-        crate::peers::set_cluster_version(&self.local, version);
+        kvstore_net::peers::set_cluster_version(&self.local, version);
 
         let is_newer = match self.local.standing() {
             MembershipState::Formed(known) => known.revision < formed.revision,

@@ -15,14 +15,15 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use kvstore_config::Config;
+use kvstore_core::access::Document;
+use kvstore_db::node::CLOCKS;
+use kvstore_storage::engine::Environment;
+use kvstore_storage::util::fs::{FileSystem, LOCK_FILE, RealFileSystem};
+
 use super::restore::{self, USERS, write_users};
 use super::storage::open_environment;
 use super::{Error, identity, recovered_settings, unused};
-use crate::access::Document;
-use crate::config::Config;
-use crate::node::CLOCKS;
-use crate::storage::Environment;
-use crate::util::fs::{FileSystem, LOCK_FILE, RealFileSystem};
 
 /// The subdirectory for unfinished files, which also marks a run as in progress.
 const SCRATCH: &str = "recovery";

@@ -4,10 +4,10 @@
 use std::io;
 use std::net::SocketAddr;
 
+use kvstore_config::NodeSettings;
 use tokio::net::TcpSocket;
 
 use super::Error;
-use crate::config::NodeSettings;
 
 /// The etcd port's name and setting, for error messages.
 pub(super) const ETCD_NAME: &str = "etcd clients";

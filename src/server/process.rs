@@ -11,6 +11,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::try_join;
+use kvstore_api::connections::workers::Threads;
+use kvstore_config::{LogFormat, LogLevel, Logging, NodeSettings, SyncMode};
+use kvstore_core::telemetry::{LogOptions, Metrics, logs};
+use kvstore_core::types::ShardId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::runtime;
@@ -21,10 +25,6 @@ use tracing::level_filters::LevelFilter;
 use self::watchdog::Watchdog;
 use super::shutdown::{drain_timeout, time_limit};
 use super::{Error, Server};
-use crate::config::{LogFormat, LogLevel, Logging, NodeSettings, SyncMode};
-use crate::connections::workers::Threads;
-use crate::telemetry::{LogOptions, Metrics, logs};
-use crate::types::ShardId;
 
 /// How long an idle thread of the blocking pool lives.
 ///

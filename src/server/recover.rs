@@ -7,6 +7,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvstore_config::{Engine, NodeSettings};
+use kvstore_core::cluster::{ClusterState, MembershipState, NodeName};
+use kvstore_db::node::{self, Recovery};
+use kvstore_storage::util::fs::FileSystem;
 use uuid::Uuid;
 
 use super::encryption::{encrypted_paths, has_keys, open_sources};
@@ -14,10 +18,6 @@ use super::identity::{self, ClusterRole, Identity};
 use super::log::LOG;
 use super::populate::{self, DirectoryState};
 use super::{Error, recovered_settings};
-use crate::cluster::{ClusterState, MembershipState, NodeName};
-use crate::config::{Engine, NodeSettings};
-use crate::node::{self, Recovery};
-use crate::util::fs::FileSystem;
 
 /// A report of the data that can be recovered from a cluster's surviving data directories.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub fn recover_cluster(
     is_confirmed: bool,
 ) -> Result<RecoveryReport, Error> {
     let config = &settings.base;
-    let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
+    let failed = |error: kvstore_core::error::Error| Error::Foreign(error.to_string());
     let sources: Vec<_> = directories.iter().flat_map(|data| encrypted_paths(data)).collect();
     let fs = open_sources(settings, &sources)?;
 

@@ -6,12 +6,12 @@
 use std::io;
 use std::path::Path;
 
+use kvstore_backup::SavedSettings;
+use kvstore_core::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
+use kvstore_storage::util::fs::{FileSystem, read_file, replace_file};
 use serde::{Deserialize, Serialize};
 
 use super::Error;
-use crate::backup::SavedSettings;
-use crate::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
-use crate::util::fs::{FileSystem, read_file, replace_file};
 
 /// The JSON file in the data directory.
 pub(super) const FILE: &str = "recovered-settings.json";

@@ -3,19 +3,20 @@
 use std::io;
 use std::path::Path;
 
+use kvstore_backup::{self as backup, Manifest, shard_directory};
+use kvstore_config::{Config, Engine, NodeSettings};
+use kvstore_core::access::{DOCUMENT_BYTES_MAX, Document};
+use kvstore_core::cluster::{Capability, ShardGroups};
+use kvstore_core::types::GENERATION_STRIDE;
+use kvstore_db::node::{CLOCKS, Downtime, count_age_as_downtime};
+use kvstore_storage::engine;
+use kvstore_storage::util::fs::{FileSystem, read_file, replace_file};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+
 use super::Error;
 use super::encryption::open_sources;
 use super::identity::Identity;
 use super::populate::{self, DirectoryState};
-use crate::access::{DOCUMENT_BYTES_MAX, Document};
-use crate::backup::{self, Manifest, shard_directory};
-use crate::cluster::{Capability, ShardGroups};
-use crate::config::{Config, Engine, NodeSettings};
-use crate::node::{CLOCKS, Downtime, count_age_as_downtime};
-use crate::storage;
-use crate::types::GENERATION_STRIDE;
-use crate::util::fs::{FileSystem, read_file, replace_file};
-use crate::util::time::{Clock as _, SystemClock};
 
 /// The file in a data directory that holds the users of a restored backup. The first start
 /// bootstraps the cluster with these users, and later starts do not need the file.
@@ -94,7 +95,7 @@ pub fn restore_node(
 
     let mut stamps = Vec::new();
     populate::fill(&fs, config, manifest.users.as_ref(), |environment, _| {
-        let install = |shard| -> storage::Result<()> {
+        let install = |shard| -> engine::Result<()> {
             let group = groups.id(shard).0;
             environment.install(&shard_directory(group), &path.join(shard_directory(shard)))?;
             stamps.push((group, environment.open(&shard_directory(group))?.clock()));

@@ -7,15 +7,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::telemetry::alarms::AlarmSignals;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::peers::{LocalPeer, set_plaintext_secrets};
+use kvstore_net::tls::{ClusterSecrets, weakness};
+use kvstore_storage::util::fs::{RealFileSystem, read_file};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use crate::net::tls::{ClusterSecrets, weakness};
-use crate::peers::{LocalPeer, set_plaintext_secrets};
-use crate::tasks::spawn_blocking;
-use crate::telemetry::alarms::AlarmSignals;
-use crate::util::fs::{RealFileSystem, read_file};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use kvstore_config::{Config, NodeSettings, SplitMode, cores};
+use kvstore_core::cluster::{ShardGroups, ShardLayout, SplitPreference};
+use kvstore_db::node::{self, AdaptivePolicy, CpuMeter, SplitPolicy};
+use kvstore_db::raft::types::GroupId;
+use kvstore_storage::engine::Environment;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Error;
 use super::identity::Identity;
-use crate::cluster::{ShardGroups, ShardLayout, SplitPreference};
-use crate::config::{Config, NodeSettings, SplitMode, cores};
-use crate::node::{self, AdaptivePolicy, CpuMeter, SplitPolicy};
-use crate::raft::types::GroupId;
-use crate::storage::Environment;
 
 /// Returns the node's settings for the split.
 pub(super) fn split_policy(settings: &NodeSettings) -> SplitPolicy {

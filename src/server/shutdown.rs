@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_config::Config;
+use kvstore_db::tasks::spawn_blocking;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::cluster::Cluster;
 use super::{Error, Server};
-use crate::config::Config;
-use crate::tasks::spawn_blocking;
 
 /// The minimum time limit of a shutdown, so that a timeout of zero still allows a flush.
 const TIME_LIMIT_MIN: Duration = Duration::from_secs(1);

@@ -7,10 +7,9 @@
 use std::io;
 use std::path::Path;
 
+use kvstore_db::raft::files::remove_files;
+use kvstore_storage::util::fs::FileSystem;
 use uuid::Uuid;
-
-use crate::raft::files::remove_files;
-use crate::util::fs::FileSystem;
 
 /// Creates `directory` if it is missing, and removes the checkpoints in it.
 pub(super) fn reset(fs: &dyn FileSystem, directory: &Path) -> io::Result<()> {
@@ -35,8 +34,9 @@ fn is_checkpoint(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::util::fs::RealFileSystem;
+
     use super::*;
-    use crate::util::fs::RealFileSystem;
 
     #[test]
     fn only_checkpoints_are_removed() {

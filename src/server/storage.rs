@@ -4,7 +4,20 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use encryption::Converter;
+use kvstore_backup::points::Archiver;
+use kvstore_backup::{Scheduler, remove_unfinished_copies};
+use kvstore_config::{Config, Engine, NodeSettings, SyncMode};
+use kvstore_core::error::Reason;
+use kvstore_core::telemetry::Metrics;
+use kvstore_db::router::{Router, maintenance};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_db::tasks::spawn;
+use kvstore_encryption::Converter;
+use kvstore_storage::engine::Environment;
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions, PickerOptions};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::sled::{SledEnvironment, SledOptions};
+use kvstore_storage::util::fs::{FileSystem, MemoryFileSystem};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -12,20 +25,6 @@ use super::Error;
 use super::cluster::{Cluster, engine_reserve};
 use super::encryption::DataFiles;
 use super::identity::DataDirectory;
-use crate::backup::points::Archiver;
-use crate::backup::{Scheduler, remove_unfinished_copies};
-use crate::config::{Config, Engine, NodeSettings, SyncMode};
-use crate::error::Reason;
-use crate::router::Router;
-use crate::router::maintenance;
-use crate::shard::ChangeLogLimits;
-use crate::storage::Environment;
-use crate::storage::lsm::{LsmEnvironment, LsmOptions, PickerOptions};
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::sled::{SledEnvironment, SledOptions};
-use crate::tasks::spawn;
-use crate::telemetry::Metrics;
-use crate::util::fs::{FileSystem, MemoryFileSystem};
 
 /// A node's open storage.
 pub(super) struct Storage {
@@ -164,7 +163,7 @@ pub(super) fn open_environment(
 ) -> Result<Arc<dyn Environment>, Error> {
     let storage = &config.storage;
     let engine = storage.engine.as_str();
-    let failed = |error: crate::storage::Error| Error::Storage(error.to_string());
+    let failed = |error: kvstore_storage::engine::Error| Error::Storage(error.to_string());
     match storage.engine {
         Engine::Sled => {
             let options = SledOptions {
@@ -215,10 +214,11 @@ fn lsm_options(config: &Config) -> LsmOptions {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::engine::testing::value;
+    use kvstore_storage::engine::{Durability, WriteBatch};
+    use kvstore_storage::util::fs::RealFileSystem;
+
     use super::*;
-    use crate::storage::testing::value;
-    use crate::storage::{Durability, WriteBatch};
-    use crate::util::fs::RealFileSystem;
 
     #[test]
     fn rows_in_an_engines_own_log_are_kept() {

@@ -3,18 +3,18 @@
 //! Users often start a standalone node before setting up a cluster, or forget a setting on one of
 //! the nodes. Such a directory can be reinitialized without losing anything.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
+
+use kvstore_config::NodeSettings;
+use kvstore_db::node::{TABLE, is_empty};
+use kvstore_db::raft::log::{LogOptions, LogStore};
 
 use super::Error;
 use super::encryption::DataFiles;
 use super::log::LOG;
 use super::storage::open_environment;
-use crate::config::NodeSettings;
-use crate::node::{TABLE, is_empty};
-use crate::raft::log::{LogOptions, LogStore};
 
 /// True if the configured data directory has never stored a write. This process must hold the
 /// directory's lock. Performs blocking I/O.

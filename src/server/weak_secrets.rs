@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use encryption::{PLAINTEXT, key_file_weakness};
+use kvstore_config::NodeSettings;
+use kvstore_encryption::{PLAINTEXT, key_file_weakness};
+use kvstore_net::tls::weakness;
 
 use super::secret_file::SecretFile;
-use crate::config::NodeSettings;
 use crate::monitoring::monitor::SignalSource;
-use crate::net::tls::weakness;
 
 /// Checks the keys and the configured cluster secret, and logs each weakness. `secret_file` checks
 /// its own secrets. Performs blocking I/O.

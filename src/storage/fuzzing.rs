@@ -10,7 +10,7 @@
 
 pub mod seeds;
 
-pub use crate::storage::lsm::fuzzing::{
+pub use crate::engine::lsm::fuzzing::{
     catalogue, checkpoint, data_block, filter, index_block, manifest, manifest_edit, properties,
     range_deletions, sealed_block, table, table_footer, write_batch,
 };

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
+use kvstore_api::timestamp_hint;
+use kvstore_config::{self as config, NodeSettings, Sources};
+use kvstore_net::proto::v1::Consistency;
+use kvstore_net::tls::CallerSecurity;
+use kvstore_net::{Client, Endpoint};
 use serde_json::Value;
 
 use super::error::Result;
 use super::notation::etcd_lease_id;
 use super::output::{Output, RawForm};
-use crate::api::timestamp_hint;
-use crate::config::{self, NodeSettings, Sources};
-use crate::net::tls::CallerSecurity;
-use crate::net::{Client, Endpoint};
-use crate::proto::v1::Consistency;
 
 /// The sources of a node's configuration.
 #[derive(clap::Args)]

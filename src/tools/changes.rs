@@ -1,12 +1,12 @@
 //! Prints the changes that `kvstore watch` receives.
 
 use futures::future::LocalBoxFuture;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
 use crate::error::Result;
-use crate::net::Client;
 use crate::notation::Notation;
 use crate::output::{Item, Output, RawForm};
-use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
 /// Prints the changes as text or NDJSON, until the watch or the output fails.
 pub fn print_changes(
@@ -63,8 +63,9 @@ fn lines(message: WatchResponse, text: bool, notation: Notation, raw_form: RawFo
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::v1::{self, Event, item};
+
     use super::*;
-    use crate::proto::v1::{self, Event, item};
 
     #[test]
     fn lines_are_json_and_the_last_has_the_token() {

@@ -7,22 +7,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Subcommand;
-use encryption::Keyring;
+use kvstore_core::error::Reason;
+use kvstore_db::node::held;
+use kvstore_db::raft::log::ClosedLog;
+use kvstore_db::raft::state::{CatchUpReport, catch_up};
+use kvstore_db::raft::types::{GroupId, ReplicaId};
+use kvstore_encryption::Keyring;
+use kvstore_server::{encrypted_paths, open_offline};
+use kvstore_storage::engine;
+use kvstore_storage::engine::lsm::{
+    ClosedEngine, EngineStats, Inspection, LevelStats, Verification,
+};
+use kvstore_storage::util::fs::FileSystem;
 use serde_json::{Value, json};
 
 use self::dump::dump;
 use super::args::OutputArgs;
 use super::error::{Error, Result};
 use super::output::{Output, count, print_message, size};
-use crate::node::held;
-use crate::raft::log::ClosedLog;
-use crate::raft::state::{CatchUpReport, catch_up};
-use crate::raft::types::{GroupId, ReplicaId};
-use crate::server::{encrypted_paths, open_offline};
-use crate::storage;
-use crate::storage::lsm::{ClosedEngine, EngineStats, Inspection, LevelStats, Verification};
-use crate::util::fs::FileSystem;
-use kvstore_internal_core::error::Reason;
 
 /// The subdirectory of a data directory that holds the storage engines.
 const ENGINES: &str = "lsm";
@@ -136,7 +138,7 @@ impl Files {
         self.data.as_ref().map(|data| data.join(LOG)).filter(|directory| directory.is_dir())
     }
 
-    fn log(&self) -> storage::Result<Option<ClosedLog>> {
+    fn log(&self) -> engine::Result<Option<ClosedLog>> {
         self.log_directory().map(|found| ClosedLog::open(Arc::clone(&self.fs), found)).transpose()
     }
 
@@ -144,7 +146,7 @@ impl Files {
     fn engines(
         &self,
         log: Option<&ClosedLog>,
-    ) -> kvstore_internal_core::error::Result<(Vec<ClosedEngine>, CatchUpReport)> {
+    ) -> kvstore_core::error::Result<(Vec<ClosedEngine>, CatchUpReport)> {
         let mut engines = self.inspection.engines()?;
         let found = catch_up(log, self.held()?.as_ref(), &mut engines)?;
         Ok((engines, found))
@@ -152,12 +154,11 @@ impl Files {
 
     /// Returns the id of this node's replica in each Raft group, or `None` if there is no data
     /// directory or it has no replica table.
-    fn held(&self) -> kvstore_internal_core::error::Result<Option<BTreeMap<GroupId, ReplicaId>>> {
+    fn held(&self) -> kvstore_core::error::Result<Option<BTreeMap<GroupId, ReplicaId>>> {
         let held = self.data.clone().map(|data| held(Arc::clone(&self.fs), data));
         let held = held.transpose();
-        held.map(Option::flatten).map_err(|error| {
-            kvstore_internal_core::error::Error::new(Reason::Corruption, error.to_string())
-        })
+        held.map(Option::flatten)
+            .map_err(|error| kvstore_core::error::Error::new(Reason::Corruption, error.to_string()))
     }
 }
 
@@ -169,7 +170,7 @@ fn data_around(engines: &Path) -> Option<PathBuf> {
 
 fn verify(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let log = match files.log() {
-        Err(error @ storage::Error::Locked { .. }) => return Err(error.into()),
+        Err(error @ engine::Error::Locked { .. }) => return Err(error.into()),
         log => log,
     };
 

@@ -4,10 +4,11 @@
 use std::fmt::{self, Write as _};
 use std::process::ExitCode;
 
-use crate::config::ConfigError;
-use crate::net::{Endpoint, Failure};
-use crate::server;
-use crate::{backup, bench};
+use kvstore_backup as backup;
+use kvstore_bench as bench;
+use kvstore_config::ConfigError;
+use kvstore_net::{Endpoint, Failure};
+use kvstore_server as server;
 
 /// The result of a command.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -178,21 +179,21 @@ impl From<server::Error> for Error {
     }
 }
 
-impl From<crate::storage::Error> for Error {
-    fn from(error: crate::storage::Error) -> Self {
-        use crate::storage::Error as E;
+impl From<kvstore_storage::engine::Error> for Error {
+    fn from(error: kvstore_storage::engine::Error) -> Self {
+        use kvstore_storage::engine::Error as E;
         match error {
             // The operation is invalid for this directory, or another process has locked it.
             E::Invalid(_) | E::Locked { .. } => {
                 Self::Failed(format!("FAILED_PRECONDITION: {error}"))
             }
-            _ => kvstore_internal_core::error::Error::from(error).into(),
+            _ => kvstore_core::error::Error::from(error).into(),
         }
     }
 }
 
-impl From<kvstore_internal_core::error::Error> for Error {
-    fn from(error: kvstore_internal_core::error::Error) -> Self {
+impl From<kvstore_core::error::Error> for Error {
+    fn from(error: kvstore_core::error::Error) -> Self {
         Self::Failed(error.to_string())
     }
 }

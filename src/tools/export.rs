@@ -1,13 +1,13 @@
 //! Prints the items of `kvstore scan`, `ls` and `range`.
 
 use futures::future::LocalBoxFuture;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{QueryResponse, ScanRequest};
 use serde_json::json;
 
 use crate::error::Result;
-use crate::net::Client;
 use crate::notation::Notation;
 use crate::output::{Content, Item, Output, RawForm};
-use crate::proto::v1::{QueryResponse, ScanRequest};
 use crate::table::CsvExport;
 
 /// Formats an item as one line.

@@ -1,4 +1,8 @@
-//! What the commands of kvstore share: options, errors and output formats.
+//! The commands that move many keys (imports, exports, dumps of a data directory, and the migration
+//! from etcd), and the options, errors and output formats that all commands share.
+//!
+//! Unlike `kvstore-cli`, this crate is optimized in the `release` profile. Its entry points return
+//! boxed futures, because an `async fn` is compiled in the crate that awaits it.
 
 #![allow(
     clippy::return_self_not_must_use,
@@ -6,17 +10,14 @@
 )]
 
 pub mod args;
+pub mod batch;
+pub mod changes;
 pub mod document;
+pub mod engine;
 pub mod error;
+pub mod etcd;
+pub mod export;
 pub mod notation;
 pub mod output;
 pub mod progress;
-
-use kvstore_bench as bench;
-use kvstore_internal_api as api;
-use kvstore_internal_backup as backup;
-use kvstore_internal_config as config;
-use kvstore_internal_core::{command, types};
-use kvstore_internal_net::{net, proto};
-use kvstore_internal_server::server;
-use kvstore_storage::storage;
+pub mod table;

@@ -10,12 +10,12 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgMatches, FromArgMatches as _};
+use kvstore_core::command::etcd::notation::{display, parse};
+use kvstore_core::types::as_text;
+use kvstore_net::proto::admin::GetKeyspaceRequest;
 
 use super::args::Connection;
 use super::output::{Content, Item, RawForm, print_message, quoted, visible};
-use crate::command::etcd::notation::{display, parse};
-use crate::proto::admin::GetKeyspaceRequest;
-use crate::types::as_text;
 
 /// The ids of the arguments that hold keys or bounds.
 const KEY_ARGUMENTS: [&str; 6] = ["key", "keys", "prefix", "start_of_keys", "start", "end"];

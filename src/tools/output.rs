@@ -13,12 +13,12 @@ use std::io::{self, BufWriter, IsTerminal as _, Stdout, Write};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::builder::Styles;
+use kvstore_core::types::as_text;
 use serde_json::Value;
 
 use super::document::{compact, fits_on_one_line, is_widely_readable};
 use super::error::{Error, Result};
 use super::notation::Notation;
-use crate::types::as_text;
 
 /// Size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -142,8 +142,10 @@ impl RawForm {
 macro_rules! content {
     ($module:ident, $content:expr) => {
         match $content {
-            Some(crate::proto::v1::$module::Content::Value(text)) => Some(Content::Json(text)),
-            Some(crate::proto::v1::$module::Content::Raw(bytes)) => {
+            Some(kvstore_net::proto::v1::$module::Content::Value(text)) => {
+                Some(Content::Json(text))
+            }
+            Some(kvstore_net::proto::v1::$module::Content::Raw(bytes)) => {
                 Some(Content::Raw(bytes.into()))
             }
             None => None,
@@ -161,30 +163,30 @@ pub struct Item {
     pub lease: Option<u64>,
 }
 
-impl From<crate::proto::v1::GetResponse> for Item {
-    fn from(item: crate::proto::v1::GetResponse) -> Self {
+impl From<kvstore_net::proto::v1::GetResponse> for Item {
+    fn from(item: kvstore_net::proto::v1::GetResponse) -> Self {
         let content = content!(get_response, item.content);
         Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
     }
 }
 
-impl From<crate::proto::v1::Item> for Item {
-    fn from(item: crate::proto::v1::Item) -> Self {
+impl From<kvstore_net::proto::v1::Item> for Item {
+    fn from(item: kvstore_net::proto::v1::Item) -> Self {
         let content = content!(item, item.content);
         Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
     }
 }
 
-impl From<crate::proto::v1::ScanResponse> for Item {
-    fn from(item: crate::proto::v1::ScanResponse) -> Self {
+impl From<kvstore_net::proto::v1::ScanResponse> for Item {
+    fn from(item: kvstore_net::proto::v1::ScanResponse) -> Self {
         let content = content!(scan_response, item.content);
         Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
     }
 }
 
-impl From<crate::proto::v1::KeyVersion> for Item {
-    fn from(item: crate::proto::v1::KeyVersion) -> Self {
-        use crate::proto::v1::key_version;
+impl From<kvstore_net::proto::v1::KeyVersion> for Item {
+    fn from(item: kvstore_net::proto::v1::KeyVersion) -> Self {
+        use kvstore_net::proto::v1::key_version;
 
         let content = match item.content {
             Some(key_version::Content::Value(text)) => Some(Content::Json(text)),

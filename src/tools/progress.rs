@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use kvstore_backup as backup;
 
-use crate::backup;
 use crate::output::print_message;
 
 /// A progress bar on standard error, shown only on a terminal.

@@ -3,16 +3,14 @@
 use std::path::Path;
 use std::time::Instant;
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::cluster_client::ClusterClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::kv_client::KvClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
-    MemberListRequest, PutRequest, RangeRequest,
-};
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::etcd::etcdserverpb::cluster_client::ClusterClient;
+use kvstore_net::proto::etcd::etcdserverpb::kv_client::KvClient;
+use kvstore_net::proto::etcd::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{
     self, SessionRequest, put_request, session_request, session_response,
 };
-use kvstore_internal_server::server::NO_RESTART_HELPS;
+use kvstore_server::NO_RESTART_HELPS;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvstore_core::command::{Change, Command, Outcome, TtlSeconds};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, RequestId, Value, Version};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::raft::{Replica, confirm_all};
+use kvstore_db::state_machine::record::{StoredDocument, document_key};
+use kvstore_storage::engine::StorageEngine;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::cluster::{Cluster, Incarnation};
 use super::network::NodeIndex;
-use crate::command::{Change, Command, Outcome, TtlSeconds};
-use crate::error::{Error, Reason, Result};
-use crate::raft::types::GroupId;
-use crate::raft::{Replica, confirm_all};
-use crate::state_machine::record::{StoredDocument, document_key};
-use crate::storage::StorageEngine;
-use crate::types::{Key, RequestId, Value, Version};
 
 /// Maximum padding of a value, in bytes.
 pub(super) const FILLING_BYTES_MAX: usize = 300;

@@ -14,6 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kvstore_core::command::{Change, Outcome};
+use kvstore_core::error::{Error, Kind, Result};
+use kvstore_core::types::Version;
+use kvstore_db::raft::types::GroupId;
+use kvstore_storage::engine::StorageEngine;
 use linz::{Action, Answer, Outcome as Seen};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -24,11 +29,6 @@ use super::access::{self, FILLING_BYTES_MAX};
 use super::cluster::Cluster;
 use super::network::NodeIndex;
 use super::record::Record;
-use crate::command::{Change, Outcome};
-use crate::error::{Error, Kind, Result};
-use crate::raft::types::GroupId;
-use crate::storage::StorageEngine;
-use crate::types::Version;
 
 /// The number of keys that all clients share.
 pub(super) const KEYS: usize = 5;

@@ -6,7 +6,26 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use encryption::{Converter, KeystreamAudit};
+use kvstore_core::cluster::{
+    ClusterState, JoiningNode, KeyGroups, Release, Settings, ShardLayout, Zone,
+};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+use kvstore_db::node::route::ShardRoute;
+use kvstore_db::node::{Downtime, Inbound, LogLimits, Node, NodeOptions, Origin};
+use kvstore_db::raft::files::remove_files;
+use kvstore_db::raft::log::{LogOptions, LogStore};
+use kvstore_db::raft::process::Process;
+use kvstore_db::raft::state::is_engine_of;
+use kvstore_db::raft::types::{GroupId, NodeName, ReplicaId};
+use kvstore_db::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Replica};
+use kvstore_encryption::{Converter, KeystreamAudit};
+use kvstore_storage::engine::Environment;
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::fs::sim::SimFileSystem;
+use kvstore_storage::util::time::{Clock, Timestamp};
+use kvstore_storage::wal::{Background, Level};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -15,28 +34,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::key_rotation;
 use super::network::{NodeIndex, SimNetwork, SimTransport};
-use super::newcomer;
-use crate::error::Result;
-use crate::node::route::ShardRoute;
-use crate::node::{Downtime, Inbound, LogLimits, Node, NodeOptions, Origin};
-use crate::raft::files::remove_files;
-use crate::raft::log::{LogOptions, LogStore};
-use crate::raft::process::Process;
-use crate::raft::state::is_engine_of;
-use crate::raft::types::{GroupId, NodeName, ReplicaId};
-use crate::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Replica};
-use crate::storage::Environment;
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-use crate::types::ShardId;
-use crate::util::fs::FileSystem;
-use crate::util::fs::sim::SimFileSystem;
-use crate::util::time::{Clock, Timestamp};
-use crate::wal::{Background, Level};
-use kvstore_internal_core::cluster::{
-    ClusterState, JoiningNode, KeyGroups, Release, Settings, ShardLayout, Zone,
-};
+use super::{key_rotation, newcomer};
 
 /// The log size in bytes up to which a new replica catches up from log entries instead of a
 /// snapshot. The value is small enough that simulations exercise both paths.
@@ -332,7 +331,7 @@ impl Cluster {
     pub fn newcomer(&self, index: NodeIndex) -> JoiningNode {
         let newcomer = newcomer(self.name(index));
         let directory = newcomer.incarnation.0.as_u128() + self.members.lock()[index].lost_disks;
-        let incarnation = kvstore_internal_core::cluster::Incarnation(Uuid::from_u128(directory));
+        let incarnation = kvstore_core::cluster::Incarnation(Uuid::from_u128(directory));
         let program = Some(Release::this(self.members.lock()[index].version_max));
         let zone = self.shape.zone_of(self.name(index));
         JoiningNode { incarnation, program, zone, ..newcomer }

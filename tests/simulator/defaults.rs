@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kvstore_db::node::LogLimits;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Shape;
-use crate::node::LogLimits;
 
 /// Timeout, in virtual time, for any expected event.
 pub const PATIENCE: Duration = Duration::from_secs(10);

@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use kvstore_db::raft::health::{Degradation, LinkState};
 use tokio::time::sleep;
 
 use super::cluster::{Cluster, DISK_FREE_MIN};
 use super::network::NodeIndex;
-use crate::raft::health::{Degradation, LinkState};
 
 /// A fault with which a node still sends heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,15 +15,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kvstore_core::types::ShardId;
+use kvstore_db::raft::state::state_hash;
+use kvstore_db::raft::types::{GroupId, LogId, ReplicaId};
+use kvstore_db::state_machine::record::{DOCUMENT, DOCUMENTS_END};
+use kvstore_storage::engine::{Direction, KeyRange, StorageEngine};
+
 use super::access;
 use super::cluster::{Cluster, Incarnation};
 use super::network::NodeIndex;
 use super::record::Record;
-use crate::raft::state::state_hash;
-use crate::raft::types::{GroupId, LogId, ReplicaId};
-use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
-use crate::storage::{Direction, KeyRange, StorageEngine};
-use crate::types::ShardId;
 
 /// The invariant checker, with everything that it has observed so far.
 pub struct Invariants {
@@ -233,7 +234,7 @@ impl Invariants {
     }
 
     fn check_documents(&self, engine: &dyn StorageEngine) -> Result<(), String> {
-        let text = |error: crate::storage::Error| error.to_string();
+        let text = |error: kvstore_storage::engine::Error| error.to_string();
         let range = KeyRange::new(&[DOCUMENT], Some(&DOCUMENTS_END));
         let mut rows = engine.scan(range, Direction::Forward).map_err(text)?;
         while let Some(row) = rows.next().map_err(text)? {

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use encryption::{Converter, EncryptedFileSystem, Exemptions, Inventory, Keyring, KeystreamAudit};
+use kvstore_db::node::{CLOCKS, TABLE};
+use kvstore_encryption::{
+    Converter, EncryptedFileSystem, Exemptions, Inventory, Keyring, KeystreamAudit,
+};
+use kvstore_storage::util::fs::sim::SimFileSystem;
 use tokio::time::sleep;
-
-use crate::node::{CLOCKS, TABLE};
-use crate::util::fs::sim::SimFileSystem;
 
 const KEYS: [[u8; 32]; 3] = [[1; 32], [2; 32], [3; 32]];
 

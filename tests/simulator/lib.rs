@@ -29,10 +29,9 @@ pub mod run;
 pub mod seeds;
 mod thread_timer;
 
-use kvstore_internal_core::{command, error, types};
-use kvstore_internal_db::{injected_bugs, node, raft, state_machine};
-use kvstore_internal_peers as peers;
-use kvstore_storage::{storage, util, wal};
+use kvstore_core::error::{Error, Reason};
+pub use kvstore_db::node::testing::newcomer;
+pub use kvstore_db::raft::prefetch::simulated::prefetched_rows;
 
 pub use self::cluster::{Cluster, Shape};
 pub use self::defaults::{PATIENCE, shape, wait};
@@ -43,9 +42,6 @@ pub use self::network::{NodeIndex, Weather};
 pub use self::operators::renew;
 pub use self::record::Record;
 pub use self::run::{panics, simulate};
-use crate::error::{Error, Reason};
-pub use crate::node::testing::newcomer;
-pub use crate::raft::prefetch::simulated::prefetched_rows;
 
 fn io_error(error: std::io::Error) -> Error {
     Error::new(Reason::Internal, error.to_string())

@@ -10,6 +10,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_db::raft::types::{GroupId, NodeName};
+use kvstore_storage::util::fs::sim::{Effect, Fault, Operation, Trigger};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -19,8 +21,6 @@ use super::cluster::Cluster;
 use super::invariants::Invariants;
 use super::network::{NodeIndex, Weather};
 use super::record::Record;
-use crate::raft::types::{GroupId, NodeName};
-use crate::util::fs::sim::{Effect, Fault, Operation, Trigger};
 
 /// Pause between two checks of invariants.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);

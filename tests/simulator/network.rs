@@ -18,6 +18,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
+use kvstore_db::raft::files::{directory_bytes, remove_files};
+use kvstore_db::raft::message::{Reply, Request};
+use kvstore_db::raft::process::Process;
+use kvstore_db::raft::types::{GroupId, NodeName};
+use kvstore_net::peers::Progress;
+use kvstore_net::peers::transport::{CrashHints, Failure, Lane, Receiver, Transport};
+use kvstore_storage::util::fs::{FileSystem, read_file};
+use kvstore_storage::util::time::Clock;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -28,14 +36,6 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::bandwidth::{Bandwidth, Flow, Payload};
 use super::packet_loss::PacketLoss;
-use crate::peers::Progress;
-use crate::peers::transport::{CrashHints, Failure, Lane, Receiver, Transport};
-use crate::raft::files::{directory_bytes, remove_files};
-use crate::raft::message::{Reply, Request};
-use crate::raft::process::Process;
-use crate::raft::types::{GroupId, NodeName};
-use crate::util::fs::{FileSystem, read_file};
-use crate::util::time::Clock;
 
 /// Maximum number of in-flight messages per channel.
 const LANE_MESSAGES_MAX: usize = 4096;

@@ -6,6 +6,9 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, JoiningNode, NodeLifecycle, Settings, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::types::{NodeName, ReplicaId};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout};
@@ -13,11 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::nemesis::Nemesis;
 use super::network::NodeIndex;
 use super::newcomer;
-use crate::error::{Error, Reason, Result};
-use crate::raft::types::{NodeName, ReplicaId};
-use kvstore_internal_core::cluster::{
-    ClusterState, JoiningNode, NodeLifecycle, Settings, TransitionError,
-};
 
 /// Timeout for completing all pending operations at the end of a run.
 const ENDED_WITHIN: Duration = Duration::from_secs(30);
@@ -171,7 +169,7 @@ impl Nemesis {
             return;
         }
         let Some(state) = self.cluster.state() else { return };
-        let bears = |shard: &kvstore_internal_core::cluster::Shard| shard.voters.len() >= 3;
+        let bears = |shard: &kvstore_core::cluster::Shard| shard.voters.len() >= 3;
         let usable =
             state.members.values().filter(|member| member.life == NodeLifecycle::Member).count();
         let wanted = state.settings.replication_factor as usize;
@@ -245,9 +243,8 @@ pub fn renew(
     state: &mut ClusterState,
     newcomer: &JoiningNode,
 ) -> std::result::Result<ReplicaId, TransitionError> {
-    let is_other = |member: &kvstore_internal_core::cluster::NodeRecord| {
-        member.incarnation != newcomer.incarnation
-    };
+    let is_other =
+        |member: &kvstore_core::cluster::NodeRecord| member.incarnation != newcomer.incarnation;
     if state.members.get(&newcomer.name).is_some_and(is_other) {
         state.renew(&newcomer.name)?;
     }

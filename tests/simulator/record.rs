@@ -4,12 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher as _};
 
+use kvstore_core::types::Version;
+use kvstore_db::raft::types::GroupId;
 use linz::History;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3;
-
-use crate::raft::types::GroupId;
-use crate::types::Version;
 
 /// Maximum number of operations in a run.
 const OPERATIONS_MAX: usize = 100_000;

@@ -11,6 +11,11 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use kvstore_core::command::Outcome;
+use kvstore_core::types::Version;
+use kvstore_db::node::LogLimits;
+use kvstore_db::raft::types::{GroupId, seeded};
+use kvstore_storage::engine::StorageEngine;
 use linz::{Action, Answer, Outcome as Seen, STATES_MAX, Verdict, check};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -23,11 +28,6 @@ use super::invariants::Invariants;
 use super::nemesis::{Appetite, Deeds, Nemesis};
 use super::network::Traffic;
 use super::record::{Counts, Record};
-use crate::command::Outcome;
-use crate::node::LogLimits;
-use crate::raft::types::{GroupId, seeded};
-use crate::storage::StorageEngine;
-use crate::types::Version;
 
 /// Time after the last fault in which everything must work again.
 const LIVELY_WITHIN: Duration = Duration::from_secs(20);
@@ -173,7 +173,7 @@ pub fn simulate<T>(seed: u64, work: impl AsyncFnOnce() -> T) -> T {
 
 /// Not generic, so that the runtime is compiled once instead of once for each test.
 fn run_to_completion(seed: u64, work: LocalBoxFuture<'_, ()>) {
-    kvstore_internal_db::test_mode::enable();
+    kvstore_db::test_mode::enable();
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
 
@@ -186,7 +186,7 @@ fn run_to_completion(seed: u64, work: LocalBoxFuture<'_, ()>) {
     });
 
     let has_panicked = panics() > panics_before;
-    assert!(!has_panicked || crate::injected_bugs::is_any(), "seed {seed}: a task panicked");
+    assert!(!has_panicked || kvstore_db::injected_bugs::is_any(), "seed {seed}: a task panicked");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 // Writes the CSV format that `kvstore batch --from kvstore-csv` reads. It must match
-// internal/transfer/src/table, which explains the rules.
+// src/tools/table, which explains the rules.
 
 import { base64Encode } from "@bufbuild/protobuf/wire";
 

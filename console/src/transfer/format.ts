@@ -1,5 +1,5 @@
 // Writes and reads one entry in the format of `kvstore scan` and `kvstore batch`. It must match
-// output.rs and batch/entry.rs in internal/cli/src/cli.
+// output.rs and batch/entry.rs in src/cli.
 
 import { base64Decode, base64Encode } from "@bufbuild/protobuf/wire";
 

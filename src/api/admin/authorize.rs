@@ -5,12 +5,12 @@
 //! the meta group is authorized once more after that wait.
 
 use futures::{Stream, StreamExt as _};
+use kvstore_core::access::{Caller, Grant, Permission, allow};
+use kvstore_core::error::Result;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tonic::{Request, Status};
 
-use crate::access::{Caller, Grant, Permission, allow};
-use crate::error::Result;
 use crate::middleware::admin_call::begin_change;
-use crate::util::time::{Clock as _, SystemClock};
 use crate::{Api, call, status};
 
 /// Returns the permission that an RPC of the admin services requires. The default is `admin`.

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
 
 use super::cluster::ClusterFuture;
 use super::member::Member;
-use crate::cluster::{Capability, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 
 impl Member {
     pub(super) fn check_capability(&self, capability: Capability) -> Result<()> {

@@ -1,21 +1,21 @@
 //! The RPCs that revoke and allow single client certificates, shared by gRPC and REST.
 
-use rustls::pki_types::CertificateDer;
-
-use super::cluster::UserMutation;
-use crate::Api;
-use crate::access::{
+use kvstore_core::access::{
     COMMENT_BYTES_MAX, Caller, CertificateId, ChangeRecord, Document, Permission, Revocation,
 };
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::net::tls::{SignedContent, facts};
-use crate::proto::admin::{
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::admin::{
     AllowCertificatesRequest, AllowCertificatesResponse, CertificateCutoff, Change,
     ListCertificateRulesResponse, ReinstateCertificateRequest, ReinstateCertificateResponse,
     RevokeCertificateRequest, RevokeCertificateResponse, RevokedCertificate,
 };
-use crate::util::time::Timestamp;
+use kvstore_net::tls::{SignedContent, facts};
+use kvstore_storage::util::time::Timestamp;
+use rustls::pki_types::CertificateDer;
+
+use super::cluster::UserMutation;
+use crate::Api;
 
 /// Returns the id of `certificate`.
 ///

@@ -3,10 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvstore_core::access::{Document, TokenHash};
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::access::{Document, TokenHash};
 
 /// Maximum logged length of one value, in characters. Limiting each value instead of the whole
 /// description means that a long value cannot hide the change of another field.
@@ -95,8 +94,9 @@ fn shortened(value: Option<&Value>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::access::{ChangeRecord, Role};
+
     use super::*;
-    use crate::access::{ChangeRecord, Role};
 
     #[test]
     fn only_differences_are_listed_and_a_long_value_hides_none() {

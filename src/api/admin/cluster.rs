@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-
-use super::member::Member;
-use crate::access::Document;
-use crate::cluster::{BackupPlan, Capability, TransitionError};
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{
+use kvstore_core::access::Document;
+use kvstore_core::cluster::{BackupPlan, Capability, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::raft::types::NodeName;
+use kvstore_net::proto::admin::{
     ClusterSettings, GetCheckResponse, ListNodesResponse, Shard, SplitClusterRequest,
     SplitClusterResponse, StartCheckResponse, UpdateClusterSettingsRequest,
 };
-use crate::proto::v1::GetRingResponse;
-use crate::raft::types::NodeName;
-use crate::types::ShardId;
+use kvstore_net::proto::v1::GetRingResponse;
+
+use super::member::Member;
 
 /// The error message of a [`ClusterAdmin`] that does not implement consistency checks.
 const NO_CHECKS: &str = "this server does not support consistency checks";

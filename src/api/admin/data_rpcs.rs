@@ -10,6 +10,11 @@ use std::task::{Context, Poll};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, ready};
 use http::{Request, Response};
+use kvstore_backup::Agent;
+use kvstore_core::access::Permission;
+use kvstore_core::error::Result;
+use kvstore_net::proto::admin::{EchoRequest, EchoResponse, EchoStreamRequest, EchoStreamResponse};
+use kvstore_net::proto::codec::PublicCodec;
 use prost::Message;
 use tonic::Streaming;
 use tonic::body::Body;
@@ -19,14 +24,9 @@ use tonic::service::Routes;
 use tower::{Service, ServiceExt as _, service_fn};
 
 use super::load;
-use crate::access::Permission;
-use crate::backup::Agent;
-use crate::error::Result;
 use crate::grpc::buffers::{RequestStream, ResponseStream, streaming};
 use crate::grpc::routes::Bounds;
 use crate::grpc::{STREAM_BUFFER_BYTES, to_status};
-use crate::proto::admin::{EchoRequest, EchoResponse, EchoStreamRequest, EchoStreamResponse};
-use crate::proto::codec::PublicCodec;
 use crate::{Api, call};
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -154,7 +154,7 @@ mod tests {
     /// A wrong path would only make its RPC slow, which no other test notices.
     #[test]
     fn every_route_names_an_rpc() {
-        let files = prost_types::FileDescriptorSet::decode(crate::proto::DESCRIPTORS)
+        let files = prost_types::FileDescriptorSet::decode(kvstore_net::proto::DESCRIPTORS)
             .expect("valid descriptors")
             .file;
         for (service, rpc, _) in RPCS {

@@ -1,25 +1,25 @@
 //! Creates, lists and drops secondary indexes.
 
 use futures::future::join;
-use kvstore_internal_core::operations::Rpc;
-
-use super::changes;
-use crate::Api;
-use crate::access::{Caller, Permission, allow};
-use crate::call::Call;
-use crate::cluster::{
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::cluster::{
     Capability, ClusterState, IndexCatalog, IndexDefinition, KeyGroups, KeyPattern,
     VersionGate as _,
 };
-use crate::error::{Error, Reason, Result};
-use crate::kv::query::{may_read_prefix, may_read_some};
-use crate::kv::validate;
-use crate::proto::v1::{
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_db::router::catalogs::shard_deadline;
+use kvstore_db::router::{IndexProgress, Router};
+use kvstore_net::proto::v1::{
     CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
     ListIndexesRequest, ListIndexesResponse,
 };
-use crate::router::catalogs::shard_deadline;
-use crate::router::{IndexProgress, Router};
+
+use super::changes;
+use crate::Api;
+use crate::call::Call;
+use crate::kv::query::{may_read_prefix, may_read_some};
+use crate::kv::validate;
 
 impl Api {
     /// Creates an index, without waiting for its build.

@@ -1,17 +1,18 @@
 //! Validates the rows of a restore or a migration, and passes them to the backup [`Agent`].
 
-use crate::backup::{Agent, LoadRow};
-use crate::command::etcd::{Record, RecordMeta};
-use crate::error::{Error, Reason, Result};
-use crate::kv::validate;
-use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{
+use kvstore_backup::{Agent, LoadRow};
+use kvstore_core::command::etcd::{Record, RecordMeta};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_db::state_machine::etcd::replay::ReplayedWrite;
+use kvstore_net::proto::admin::loaded_row::Value as LoadedValue;
+use kvstore_net::proto::admin::{
     LoadEtcdRowsRequest, LoadEtcdRowsResponse, LoadHistoryRequest, LoadHistoryResponse,
     LoadRequestIdsRequest, LoadRequestIdsResponse, LoadRowsRequest, LoadRowsResponse,
     LoadedEtcdHistory, LoadedEtcdRow, LoadedRow,
 };
-use crate::state_machine::etcd::replay::ReplayedWrite;
-use crate::types::{Key, LeaseId, Value, Version};
+
+use crate::kv::validate;
 
 /// Largest version that a restore accepts. Above it, the version counter could overflow.
 const RESTORED_VERSION_MAX: u64 = 1 << 63;

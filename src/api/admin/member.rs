@@ -14,26 +14,28 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::ready;
-use parking_lot::Mutex;
-
-pub(super) use self::settings::revision as settings_revision;
-use crate::access::Document;
-use crate::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused};
-use crate::admin::preconditions::Precondition;
-use crate::admin::split;
-use crate::cluster::{BackupPlan, Capability, ClusterState, NodeLifecycle, TransitionError, list};
-use crate::error::{Error, Reason, Result};
-use crate::middleware::admin_call::change_committed;
-use crate::node::Node;
-use crate::node::lag_survey::LagSurveyor;
-use crate::proto::admin::{
+use kvstore_core::access::Document;
+use kvstore_core::cluster::{
+    BackupPlan, Capability, ClusterState, NodeLifecycle, TransitionError, list,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::node::Node;
+use kvstore_db::node::lag_survey::LagSurveyor;
+use kvstore_db::raft::health::Degradation;
+use kvstore_db::raft::types::{GroupId, NodeName};
+use kvstore_net::proto::admin::{
     self, ClusterSettings, GetClusterSettingsResponse, ListNodesResponse,
     UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
 };
-use crate::proto::v1::GetRingResponse;
-use crate::raft::health::Degradation;
-use crate::raft::types::{GroupId, NodeName};
-use crate::types::ShardId;
+use kvstore_net::proto::v1::GetRingResponse;
+use parking_lot::Mutex;
+
+pub(super) use self::settings::revision as settings_revision;
+use crate::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused};
+use crate::admin::preconditions::Precondition;
+use crate::admin::split;
+use crate::middleware::admin_call::change_committed;
 
 /// The progress label reported for a shard while a resharding copies its data.
 pub const SPLITTING: &str = "splitting";

@@ -1,5 +1,5 @@
 //! The administration that the request path needs: REST and the public services change users and
-//! indexes, and every call consults the cluster. `kvstore-internal-admin` has the admin services.
+//! indexes, and every call consults the cluster. `kvstore_server::admin` has the admin services.
 //!
 //! * `authorize`: the permissions of the admin RPCs, and their check when a call is about to run.
 //! * `changes`: describes changes for the audit log.

@@ -11,14 +11,14 @@
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderMap;
+use kvstore_core::access::{Caller, ChangeRecord, Document};
+use kvstore_core::cluster::{ClusterState, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
 use xxhash_rust::xxh64::xxh64;
 
 use super::cluster::{UserChangeResult, UserMutation};
 use super::member::settings_revision;
 use crate::Api;
-use crate::access::{Caller, ChangeRecord, Document};
-use crate::cluster::{ClusterState, TransitionError};
-use crate::error::{Error, Reason, Result};
 use crate::rest::conditions::Conditions;
 
 /// Returns the revision of the encoded `values`. It is never 0, which older nodes report.

@@ -1,16 +1,16 @@
 //! Keeps a new user from inheriting the leases and request ids of a deleted user of the same name.
 
+use kvstore_core::access::{Caller, Document, Permission};
+use kvstore_core::cluster::{Capability, key_hash};
+use kvstore_core::command::LeaseUser;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::LeaseId;
+use kvstore_db::raft::types::random_id;
+use kvstore_net::proto::admin::SetUserRequest;
 use tokio::time::Instant;
 
 use super::cluster::UserMutation;
 use crate::Api;
-use crate::access::{Caller, Document, Permission};
-use crate::cluster::{Capability, key_hash};
-use crate::command::LeaseUser;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::SetUserRequest;
-use crate::raft::types::random_id;
-use crate::types::LeaseId;
 
 impl Api {
     /// True if the cluster has user incarnations and lease shares.

@@ -1,8 +1,9 @@
 //! The admin view of this node's slow request log.
 
+use kvstore_core::telemetry::{SlowCall, Stages};
+use kvstore_net::proto::admin::{self, ListSlowResponse};
+
 use crate::Api;
-use crate::proto::admin::{self, ListSlowResponse};
-use crate::telemetry::{SlowCall, Stages};
 
 impl Api {
     /// Lists the slowest calls of the last hour, the slowest first.

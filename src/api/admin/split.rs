@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_backup::key_group_rule;
+use kvstore_core::cluster::{ClusterState, NodeName, ShardLayout, SplitRequest, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::{Node, ReshardingPhase};
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::proto::admin::{Resharding, SplitClusterRequest, SplitClusterResponse};
 use tokio::time::timeout;
 
-use crate::backup::key_group_rule;
-use crate::cluster::{ClusterState, NodeName, ShardLayout, SplitRequest, TransitionError};
-use crate::error::{Error, Reason, Result};
 use crate::middleware::admin_call::describe_change;
-use crate::node::{Node, ReshardingPhase};
-use crate::proto::admin::{Resharding, SplitClusterRequest, SplitClusterResponse};
-use crate::raft::types::GroupId;
 
 /// How long to wait for the coordinator's progress. The calls that report it are polled, and must
 /// respond while the coordinator is frozen.

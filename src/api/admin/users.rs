@@ -5,26 +5,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::HeaderMap;
-
-use crate::Api;
-use crate::access::{
+use kvstore_core::access::{
     Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, TOKEN, Token, TokenHash,
     UserChange,
 };
-use crate::admin::changes;
-use crate::admin::cluster::{UserChangeResult, UserMutation};
-use crate::admin::preconditions::EntryName;
-use crate::cluster::Capability;
-use crate::cluster::TransitionError;
-use crate::error::{Error, Reason, Result};
-use crate::middleware::admin_call::{begin_change, describe_change};
-use crate::proto::admin::{
+use kvstore_core::cluster::{Capability, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::admin::{
     self, AddTokenRequest, AddTokenResponse, DeleteRoleRequest, DeleteRoleResponse,
     DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest, DeleteUserResponse,
     GetAccessResponse, Names, SetRoleRequest, SetRoleResponse, SetUserRequest, SetUserResponse,
     WhoAmIResponse,
 };
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
+
+use crate::Api;
+use crate::admin::changes;
+use crate::admin::cluster::{UserChangeResult, UserMutation};
+use crate::admin::preconditions::EntryName;
+use crate::middleware::admin_call::{begin_change, describe_change};
 
 impl Api {
     /// Commits a change of `target` to the access document, recording the caller as its author.

@@ -37,7 +37,9 @@ use http::{HeaderName, HeaderValue, Request, Response, Version, header};
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use kvstore_internal_core::operations::is_service_path;
+use kvstore_config::{Config, Http2};
+use kvstore_core::access::Connection;
+use kvstore_core::operations::is_service_path;
 use pin_project_lite::pin_project;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
@@ -56,11 +58,7 @@ use self::resets::Resets;
 pub use self::resets::http2_frames;
 pub(super) use self::retirement::grace_ended;
 use self::retirement::{Retirement, Step};
-use crate::access::Connection;
-use crate::api::{
-    self, ClientCertificate, ClientConnection, ConnectionDraining, StreamSlots, TrafficGate,
-};
-use crate::config::{Config, Http2};
+use crate::{ClientCertificate, ClientConnection, ConnectionDraining, StreamSlots, TrafficGate};
 
 /// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
 pub(super) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -146,7 +144,7 @@ impl Protocol {
     pub fn etcd(config: &Config, traffic: Arc<TrafficGate>) -> Self {
         let mut protocol = Self::new(true, config, traffic);
         protocol.http2.connection_age = None;
-        protocol.stream_window = api::ETCD_STREAM_WINDOW;
+        protocol.stream_window = crate::ETCD_STREAM_WINDOW;
         protocol.stream_slots = Some(ETCD_STREAM_SLOTS.max(config.http2.max_concurrent_streams));
         protocol
     }
@@ -515,11 +513,11 @@ where
             request.extensions_mut().insert(Arc::clone(caller));
         }
         request.extensions_mut().insert(Arc::clone(&self.client));
-        if request.uri().path() == api::SESSION {
+        if request.uri().path() == crate::SESSION {
             request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
         }
         if let Some(slots) = &self.stream_slots
-            && api::is_etcd_stream(request.uri().path())
+            && crate::is_etcd_stream(request.uri().path())
         {
             request.extensions_mut().insert(slots.clone());
         }
@@ -600,7 +598,7 @@ where
 
 /// True if `path` is a key/value call over gRPC, in the native API or the etcd API.
 fn is_kv_call(path: &str) -> bool {
-    is_service_path(path) || api::is_etcd_path(path)
+    is_service_path(path) || crate::is_etcd_path(path)
 }
 
 /// True for the errors that authentication and admission control return without reading the body.

@@ -12,14 +12,13 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use kvstore_db::tasks::spawn;
+use kvstore_net::tls::connect_secured;
+use kvstore_net::{Endpoint, connect};
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::net::tls::connect_secured;
-use crate::net::{Endpoint, connect};
-use crate::tasks::spawn;
 
 /// An HTTP/1.1 connection, which closes when it is dropped.
 pub struct HttpConnection {

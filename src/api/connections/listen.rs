@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use http::{Request, Response};
 use hyper::body::Incoming;
+use kvstore_core::telemetry::{Episode, EpisodeSummary, OpenResources};
+use kvstore_db::budget::{Budget, Charge, ClientId, Share};
+use kvstore_db::tasks::spawn;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
@@ -23,10 +26,7 @@ use super::connection::{self, Backlog, End, Protocol};
 use super::peer_streams::{PeerStreamAcceptor, is_peer_stream};
 use super::tls::{AcceptedStream, Stream, Tls};
 use super::workers::Workers;
-use crate::api::{ClientCertificate, ClientConnection, InFlight};
-use crate::budget::{Budget, Charge, ClientId, Share};
-use crate::tasks::spawn;
-use crate::telemetry::{Episode, EpisodeSummary, OpenResources};
+use crate::{ClientCertificate, ClientConnection, InFlight};
 
 /// Delay after `accept` fails. The usual cause is running out of file descriptors, so an immediate
 /// retry would only spin.

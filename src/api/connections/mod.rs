@@ -1,5 +1,5 @@
 //! The connections of a node: its listeners with TLS and worker threads, and its outgoing HTTP
-//! requests for JWT keys and trace export. `kvstore-internal-peers` has the connections to peers.
+//! requests for JWT keys and trace export. `kvstore_net::peers` has the connections to peers.
 
 #![allow(
     clippy::new_without_default,
@@ -18,13 +18,3 @@ mod test_ports;
 pub mod tls;
 pub mod traces;
 pub mod workers;
-
-use kvstore_internal_api as api;
-use kvstore_internal_config as config;
-#[cfg(test)]
-use kvstore_internal_core::cluster;
-use kvstore_internal_core::{access, telemetry};
-use kvstore_internal_db::{budget, raft, tasks};
-use kvstore_internal_net::{net, proto};
-use kvstore_internal_peers as peers;
-use kvstore_storage::util;

@@ -7,13 +7,13 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 
+use kvstore_net::peers::{GREETING, PeerService, serve_direct_from};
 use tokio::io::AsyncBufReadExt as _;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::tls::{Kind, Stream};
-use crate::peers::{GREETING, PeerService, serve_direct_from};
 
 /// Serves direct peer streams.
 #[derive(Clone)]

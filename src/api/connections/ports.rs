@@ -5,20 +5,20 @@
 
 use std::sync::Arc;
 
+use kvstore_net::peers::PeerService;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tower::Layer;
 use tower::layer::util::Stack;
 use tower::util::Either;
 
-use crate::api::{
+use crate::connections::connection::Protocol;
+use crate::connections::listen::{Listener, Shared};
+use crate::connections::tls::{AcceptedStream, Kind};
+use crate::{
     Admission, AdmissionLayer, Api, DirectRoute, EtcdPort, InFlight, OriginService, TraceLayer,
     Web, kv_service,
 };
-use crate::connection::Protocol;
-use crate::listen::{Listener, Shared};
-use crate::peers::PeerService;
-use crate::tls::{AcceptedStream, Kind};
 
 impl Listener {
     /// Serves the HTTP port until shutdown.

@@ -10,10 +10,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
+use kvstore_db::raft::wakeups;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::raft::wakeups;
 
 /// Wakers that other threads have queued. A call's waker is queued once for each time that the call
 /// waits.

@@ -35,6 +35,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use kvstore_config::{ClientCertificates, NodeSettings};
+use kvstore_core::access::{
+    Access, COMMON_NAME_PREFIX, Certificate, Connection, LastToken, Secrets,
+};
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::telemetry::registration::{int_gauge, int_gauges};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::peers::TlsInfo;
+use kvstore_net::tls::{
+    CA, CERTIFICATE, ClientVerifier, ClusterSecrets, Files, ISSUER_CA, ISSUER_KEYS, ISSUER_TOKEN,
+    InheritedSecurity, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, Revocable,
+    SECRET, SecurityDirError, Trust, TrustWatch, channel_key, common_name, facts,
+};
+use kvstore_storage::util::time::{Clock, SystemClock, Timestamp};
 use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec};
 use rustls::{ServerConfig, ServerConnection};
@@ -54,19 +68,7 @@ use self::key_source::KeySource;
 use self::rejections::RejectionLog;
 use self::saved_state::SavedState;
 use super::connection::close_lingering;
-use crate::access::{Access, COMMON_NAME_PREFIX, Certificate, Connection, LastToken, Secrets};
-use crate::api::{CertificateExpiry, ClientCertificate, certificate_id};
-use crate::config::{ClientCertificates, NodeSettings};
-use crate::net::tls::{
-    CA, CERTIFICATE, ClientVerifier, ClusterSecrets, Files, ISSUER_CA, ISSUER_KEYS, ISSUER_TOKEN,
-    InheritedSecurity, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, Revocable,
-    SECRET, SecurityDirError, Trust, TrustWatch, channel_key, common_name, facts,
-};
-use crate::peers::TlsInfo;
-use crate::tasks::spawn_blocking;
-use crate::telemetry::Metrics;
-use crate::telemetry::registration::{int_gauge, int_gauges};
-use crate::util::time::{Clock, SystemClock, Timestamp};
+use crate::{CertificateExpiry, ClientCertificate, certificate_id};
 
 /// Timeout for a connection's first byte and TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);

@@ -16,6 +16,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
+use kvstore_config::{self as config, Config, Sampler, Traces};
+use kvstore_core::telemetry::traces::{self, AttributeValue};
+use kvstore_core::telemetry::{Episode, EpisodeSummary, Metrics, Tracer};
+use kvstore_db::tasks::spawn;
+use kvstore_net::proto::otlp::any_value::Value;
+use kvstore_net::proto::otlp::{
+    AnyValue, ExportRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span, SpanKind,
+    SpanStatus, StatusCode,
+};
 use prometheus::IntCounter;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -23,15 +32,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::transport::{ExportError, Transport};
-use crate::config::{self, Config, Sampler, Traces};
-use crate::proto::otlp::any_value::Value;
-use crate::proto::otlp::{
-    AnyValue, ExportRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span, SpanKind,
-    SpanStatus, StatusCode,
-};
-use crate::tasks::spawn;
-use crate::telemetry::traces::{self, AttributeValue};
-use crate::telemetry::{Episode, EpisodeSummary, Metrics, Tracer};
 
 /// How often the span queue is drained. The queue holds the spans of a few thousand calls.
 const EVERY: Duration = Duration::from_millis(200);

@@ -7,19 +7,18 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use http::{HeaderMap, header};
+use kvstore_core::access::{Caller, Connection, Password, TOKEN, causes};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_net::proto::etcd::etcdserverpb::auth_server::Auth;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
+};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tonic::{Code, Request, Response, Status};
 
 use super::errors::{etcd_status, to_status};
-use super::etcd_methods;
-use super::{EtcdService, Reply, paths};
-use crate::access::{Caller, Connection, Password, TOKEN, causes};
-use crate::error::{Error, Kind, Reason, Result};
+use super::{EtcdService, Reply, etcd_methods, paths};
 use crate::middleware::auth::secret;
-use crate::proto::etcd::etcdserverpb::auth_server::Auth;
-use crate::proto::etcd::etcdserverpb::{
-    AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
-};
-use crate::util::time::{Clock as _, SystemClock};
 
 /// Returns the credential in the headers of a request to `path`. etcd's clients
 /// send it as `token` or `authorization` without a scheme, and the native forms work too.

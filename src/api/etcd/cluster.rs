@@ -5,18 +5,17 @@
 //! cluster tolerates. Unlike etcd's learners, such a member serves all key requests by forwarding
 //! them. clientv3's `Sync` drops learners from its endpoints, which saves that hop.
 
+use kvstore_core::access::Permission;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::Node;
+use kvstore_net::proto::etcd::etcdserverpb::cluster_server::Cluster;
+use kvstore_net::proto::etcd::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
 use tokio::time::timeout_at;
 use tonic::{Request, Response};
 
 use super::errors::to_status;
-use super::etcd_methods;
-use super::{EtcdService, Reply, member_id};
-use crate::access::Permission;
-use crate::error::{Error, Reason, Result};
+use super::{EtcdService, Reply, etcd_methods, member_id};
 use crate::etcd_mode::EtcdMember;
-use crate::node::Node;
-use crate::proto::etcd::etcdserverpb::cluster_server::Cluster;
-use crate::proto::etcd::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
 
 impl Cluster for EtcdService {
     etcd_methods! {

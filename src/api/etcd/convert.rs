@@ -1,15 +1,15 @@
 //! Converts keys, values and records between etcd's form and the stored form.
 
 use bytes::Bytes;
+use kvstore_core::access::{Caller, Keys, Permission};
+use kvstore_core::command::etcd::{KeySpan, Record, etcd_key};
+use kvstore_core::types::{Key, RequestLimits, Value};
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
+use kvstore_storage::engine::KeyRange;
 use tonic::Status;
 
 use super::errors::to_status;
-use crate::access::{Caller, Keys, Permission};
-use crate::command::etcd::{KeySpan, Record, etcd_key};
 use crate::kv::validate;
-use crate::proto::etcd::mvccpb::KeyValue;
-use crate::storage::KeyRange;
-use crate::types::{Key, RequestLimits, Value};
 
 /// Returns the key under which a put stores its value.
 pub(super) fn stored_key(key: &[u8], limits: &RequestLimits) -> Result<Key, Status> {

@@ -4,27 +4,26 @@
 use std::collections::VecDeque;
 
 use futures::stream;
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::Permission;
+use kvstore_core::command::etcd::{EtcdOperation, EtcdTxn, KeySpan, Operand, Record, Revision};
+use kvstore_core::operations::Rpc;
+use kvstore_net::proto::etcd::v3electionpb::election_server::Election;
+use kvstore_net::proto::etcd::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
 use tonic::{Request, Response, Status};
 
 use super::convert::{key_bytes, key_value, readable, stored_key, stored_value, writable};
-use super::etcd_methods;
 use super::lease::lease_id;
 use super::lock::{
     DEFAULT_TTL, delete_if_created_at, equals, first_of, last_records, put_operation, queue_span,
     run, single_key,
 };
 use super::watch::RangeObserver;
-use super::{EtcdService, Reply};
-use crate::access::Permission;
-use crate::command::etcd::{EtcdOperation, EtcdTxn, KeySpan, Operand, Record, Revision};
+use super::{EtcdService, Reply, etcd_methods};
 use crate::etcd::paths::KEPT_BUFFER_BYTES;
 use crate::grpc::buffers::{ResponseStream, streaming};
-use crate::proto::etcd::v3electionpb::election_server::Election;
-use crate::proto::etcd::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ProclaimResponse, ResignRequest, ResignResponse,
-};
 
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";

@@ -3,13 +3,13 @@
 //! The native message is usually more specific, and is kept in the status details as
 //! `google.rpc.DebugInfo`. An error that etcd does not have keeps its native form.
 
+use kvstore_core::command::etcd::EtcdError;
+use kvstore_core::error::{Cause, Error, Reason};
+use kvstore_db::router::EtcdFailure;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::client_certificate::REQUIRED_BY;
-use crate::command::etcd::EtcdError;
-use crate::error::{Cause, Error, Reason};
-use crate::router::EtcdFailure;
 use crate::status;
 
 /// The beginning of each of etcd's messages.

@@ -4,30 +4,29 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, stream};
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::Permission;
+use kvstore_core::command::etcd::{
+    EtcdError, EtcdOperation, EtcdOperationResult, EtcdTxn, KeySpan, Revision, TxnResult,
+};
+use kvstore_core::operations::Rpc;
+use kvstore_db::router::Freshness;
+use kvstore_net::proto::etcd::etcdserverpb::kv_server::Kv;
+use kvstore_net::proto::etcd::etcdserverpb::range_request::SortTarget;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request as Operation;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+};
+use kvstore_storage::engine::KeyRange;
 use tonic::{Request, Response, Status};
 
 use super::errors::{for_metrics, to_status};
-use super::etcd_methods;
-use super::{EtcdService, Reply, paths, request, response, txn_memory, validate};
-use crate::access::Permission;
+use super::{EtcdService, Reply, etcd_methods, paths, request, response, txn_memory, validate};
 use crate::call::Call;
-use crate::command::etcd::{
-    EtcdError, EtcdOperation, EtcdOperationResult, EtcdTxn, KeySpan, Revision, TxnResult,
-};
 use crate::grpc::STREAM_BUFFER_BYTES;
 use crate::grpc::buffers::{ResponseStream, streaming};
 use crate::kv::delete_record::{Bounds, DeleteRecord};
 use crate::kv::validate::batch_size;
-use crate::proto::etcd::etcdserverpb::kv_server::Kv;
-use crate::proto::etcd::etcdserverpb::range_request::SortTarget;
-use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;
-use crate::proto::etcd::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
-};
-use crate::router::Freshness;
-use crate::storage::KeyRange;
 
 /// The compacted revision that etcd reports for a store that was never compacted.
 const NEVER_COMPACTED: i64 = -1;

@@ -3,17 +3,17 @@
 //! Operators move etcd's leadership off a member before they stop that member, and expect it to stay
 //! away. The target therefore also becomes the preferred leader, unlike in the native call.
 
+use kvstore_core::access::Caller;
+use kvstore_core::cluster::{ClusterState, NodeName};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::router::Freshness;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::errors::{etcd_status, to_status};
 use super::{EtcdService, member_id};
-use crate::access::Caller;
 use crate::admin::changes;
-use crate::cluster::{ClusterState, NodeName};
-use crate::error::{Error, Reason, Result};
-use crate::router::Freshness;
-use crate::types::ShardId;
 
 /// The number of the only shard in the admin API.
 const SHARD: ShardId = ShardId(0);

@@ -8,36 +8,35 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, try_join};
 use futures::stream::{self, BoxStream, ReadyChunks};
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Caller, Permission};
+use kvstore_core::cluster::key_hash;
+use kvstore_core::command::etcd::{EtcdError, EtcdOperation, EtcdTxn, PutLease, Revision};
+use kvstore_core::command::{LeaseUser, TtlSeconds, new_lease_id};
+use kvstore_core::operations::Rpc;
+use kvstore_core::telemetry::Subject;
+use kvstore_core::types::LeaseId;
+use kvstore_db::budget::Share;
+use kvstore_db::raft::types::random_id;
+use kvstore_db::router::{EtcdFailure, Freshness, LeaseLimit, Router};
+use kvstore_db::shard::leases::LiveLease;
+use kvstore_net::proto::etcd::etcdserverpb::lease_server::Lease;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::convert::key_bytes;
 use super::errors::{etcd_status, to_status};
-use super::etcd_methods;
-use super::{EtcdService, Reply};
-use crate::access::{Caller, Permission};
-use crate::budget::Share;
+use super::{EtcdService, Reply, etcd_methods};
 use crate::call::Call;
-use crate::cluster::key_hash;
-use crate::command::etcd::{EtcdError, EtcdOperation, EtcdTxn, PutLease, Revision};
-use crate::command::{LeaseUser, TtlSeconds, new_lease_id};
 use crate::etcd::paths::KEPT_BUFFER_BYTES;
 use crate::grpc::buffers::{ResponseStream, streaming};
 use crate::kv::leases::{WRITER, lease_user};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::proto::etcd::etcdserverpb::lease_server::Lease;
-use crate::proto::etcd::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-};
-use crate::raft::types::random_id;
-use crate::router::{EtcdFailure, Freshness, LeaseLimit, Router};
-use crate::shard::leases::LiveLease;
 use crate::subject::CallSubject;
-use crate::telemetry::Subject;
-use crate::types::LeaseId;
 
 /// Shorter TTLs are raised to this many seconds, as in etcd with its default election timeout.
 const TTL_MIN: i64 = 2;

@@ -8,27 +8,28 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::Permission;
+use kvstore_core::command::LeaseUser;
+use kvstore_core::command::etcd::{
+    Comparison, EtcdError, EtcdOperation, EtcdOperationResult, EtcdPut, EtcdTxn, KeySpan, Operand,
+    PutLease, RangeQuery, Record, Revision, SortTarget, TxnResult,
+};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{Key, LeaseId, Value};
+use kvstore_db::router::{EtcdFailure, Freshness, Router};
+use kvstore_db::tasks::spawn;
+use kvstore_net::proto::etcd::v3lockpb::lock_server::Lock;
+use kvstore_net::proto::etcd::v3lockpb::{
+    LockRequest, LockResponse, UnlockRequest, UnlockResponse,
+};
 use tonic::{Code, Request, Response, Status};
 
 use super::convert::{key_bytes, stored_key, stored_value, writable};
 use super::errors::{etcd_status, to_status};
-use super::etcd_methods;
 use super::lease::lease_id;
 use super::watch::RangeObserver;
-use super::{EtcdService, Reply};
-use crate::access::Permission;
+use super::{EtcdService, Reply, etcd_methods};
 use crate::call::Call;
-use crate::command::LeaseUser;
-use crate::command::etcd::{
-    Comparison, EtcdError, EtcdOperation, EtcdOperationResult, EtcdPut, EtcdTxn, KeySpan, Operand,
-    PutLease, RangeQuery, Record, Revision, SortTarget, TxnResult,
-};
-use crate::proto::etcd::v3lockpb::lock_server::Lock;
-use crate::proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use crate::router::{EtcdFailure, Freshness, Router};
-use crate::tasks::spawn;
-use crate::types::{Key, LeaseId, Value};
 
 /// The TTL in seconds of the lease that is granted for a request without one.
 pub(super) const DEFAULT_TTL: i64 = 60;

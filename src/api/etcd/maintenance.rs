@@ -4,27 +4,26 @@
 //! etcd stores its alarms until an operator clears them. Here NOSPACE only reflects the current
 //! state of each member's disk, so it can be neither raised nor cleared by a request.
 
-use tokio::time::Instant;
-use tonic::{Code, Request, Response, Status};
-
-use super::errors::{etcd_status, to_status};
-use super::etcd_methods;
-use super::{EtcdService, Reply, member_id};
-use crate::access::Permission;
-use crate::command::etcd::Revision;
-use crate::error::Result;
-use crate::grpc::buffers::ResponseStream;
-use crate::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
-use crate::proto::etcd::etcdserverpb::{
+use kvstore_core::access::Permission;
+use kvstore_core::command::etcd::Revision;
+use kvstore_core::error::Result;
+use kvstore_db::raft::DiskPressure;
+use kvstore_db::raft::types::NodeName;
+use kvstore_db::router::{Freshness, ReplicaHash};
+use kvstore_db::state_machine::etcd::PAGE_BYTES;
+use kvstore_net::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use kvstore_net::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
+use kvstore_net::proto::etcd::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeInfo, HashKvRequest, HashKvResponse, MoveLeaderRequest, MoveLeaderResponse,
     ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use crate::raft::DiskPressure;
-use crate::raft::types::NodeName;
-use crate::router::{Freshness, ReplicaHash};
-use crate::state_machine::etcd::PAGE_BYTES;
+use tokio::time::Instant;
+use tonic::{Code, Request, Response, Status};
+
+use super::errors::{etcd_status, to_status};
+use super::{EtcdService, Reply, etcd_methods, member_id};
+use crate::grpc::buffers::ResponseStream;
 
 /// The release of etcd whose API is served. Kubernetes enables features by this version, and Patroni
 /// cannot parse a suffix.

@@ -46,7 +46,14 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Caller, Connection, Permission, allow};
+use kvstore_core::command::etcd::Revision;
+use kvstore_core::error::{Error, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::telemetry::{Health, stages};
+use kvstore_db::node::ShardRoute;
+use kvstore_db::router::Router;
+use kvstore_net::proto::etcd::etcdserverpb::ResponseHeader;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Status, Streaming};
 use xxhash_rust::xxh64::xxh64;
@@ -66,13 +73,6 @@ use super::middleware::audit::AuditedCall;
 use super::middleware::client::ClientConnection;
 use super::subject::CallSubject;
 use super::{Api, CertificateExpiry};
-use crate::access::{Caller, Connection, Permission, allow};
-use crate::command::etcd::Revision;
-use crate::error::{Error, Result};
-use crate::node::ShardRoute;
-use crate::proto::etcd::etcdserverpb::ResponseHeader;
-use crate::router::Router;
-use crate::telemetry::{Health, stages};
 
 /// A stream that requires a leader fails after this many election timeouts without one. An ordinary
 /// election is shorter, and so does not make every client reconnect.
@@ -301,7 +301,7 @@ fn requires_leader<T>(request: &Request<T>) -> bool {
 /// Defines methods of a service trait that call the named methods of [`EtcdService`].
 macro_rules! etcd_methods {
     ($($name:ident($input:ty) -> $output:ty = $handler:ident;)*) => {
-        kvstore_internal_net::grpc_methods! {
+        kvstore_net::grpc_methods! {
             $(async fn $name(service: &EtcdService, request: Request<$input>) -> Reply<$output> {
                 service.$handler(request).await
             })*

@@ -22,14 +22,13 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use kvstore_core::error::{Error, Result};
+use kvstore_db::budget::ClientId;
+use kvstore_db::tasks::{spawn, spawn_blocking};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
-
-use crate::budget::ClientId;
-use crate::error::{Error, Result};
-use crate::tasks::{spawn, spawn_blocking};
 
 const CONNECTION_PAUSE: Duration = Duration::from_millis(500);
 const ACCOUNT_PAUSE: Duration = Duration::from_millis(50);

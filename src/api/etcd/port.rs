@@ -8,6 +8,9 @@ use std::task::{Context, Poll};
 use futures::TryFutureExt as _;
 use futures::future::{Either, MapOk};
 use http::{Request, Response};
+use kvstore_config::Cors;
+use kvstore_core::telemetry::Health;
+use kvstore_net::proto::etcd::{DESCRIPTORS, etcdserverpb, v3electionpb, v3lockpb};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -17,12 +20,9 @@ use tower::{Layer as _, Service};
 use super::gateway::{Gateway, Transcoder};
 use super::metrics::{CallCounts, Counted, Exporter};
 use super::{EtcdService, errors, paths};
-use crate::config::Cors;
 use crate::grpc::routes::{Bounds, add_standard_services};
 use crate::middleware::auth::AuthService;
 use crate::middleware::cross_origin::OriginService;
-use crate::proto::etcd::{DESCRIPTORS, etcdserverpb, v3electionpb, v3lockpb};
-use crate::telemetry::Health;
 use crate::{Admission, AdmissionLayer, Api, InFlight};
 
 /// Maximum size of a request that holds no value: at most two range bounds or a token.

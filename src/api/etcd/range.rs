@@ -4,17 +4,17 @@
 //! a large read (`budget/large_reads`), which starts over after waiting whenever it cannot grow.
 
 use futures::{Stream, stream};
+use kvstore_core::command::etcd::{RangeQuery, RangeResult, Record};
+use kvstore_db::budget::Charge;
+use kvstore_db::router::{EtcdFailure, RangeReader, Router};
+use kvstore_db::state_machine::etcd::PAGE_BYTES;
+use kvstore_net::proto::etcd::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use tonic::Status;
 
 use super::convert::readable;
 use super::errors::to_status;
 use super::{EtcdService, request, response};
-use crate::budget::Charge;
 use crate::call::Call;
-use crate::command::etcd::{RangeQuery, RangeResult, Record};
-use crate::proto::etcd::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use crate::router::{EtcdFailure, RangeReader, Router};
-use crate::state_machine::etcd::PAGE_BYTES;
 
 /// A message of `RangeStream` ends once it has this size, so that it stays below the 4 MiB that
 /// gRPC clients accept by default.

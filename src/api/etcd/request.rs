@@ -7,24 +7,24 @@ use std::mem::take;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use kvstore_core::access::{Caller, Grant, Permission, allow};
+use kvstore_core::command::etcd::{
+    Comparison, EtcdOperation, EtcdPut, EtcdTxn, KeySpan, Operand, PutLease, RangeQuery, Revision,
+    SortTarget,
+};
+use kvstore_core::error::Result;
+use kvstore_core::types::{LeaseId, RequestLimits};
+use kvstore_db::router::Freshness;
+use kvstore_net::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kvstore_net::proto::etcd::etcdserverpb::range_request::{self, SortOrder};
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request as Operation;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use tonic::Status;
 
 use super::convert::{readable, stored_key, stored_value, writable};
 use super::validate;
-use crate::access::{Caller, Grant, Permission, allow};
-use crate::command::etcd::{
-    Comparison, EtcdOperation, EtcdPut, EtcdTxn, KeySpan, Operand, PutLease, RangeQuery, Revision,
-    SortTarget,
-};
-use crate::error::Result;
-use crate::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcd::etcdserverpb::range_request::{self, SortOrder};
-use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;
-use crate::proto::etcd::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
-use crate::router::Freshness;
-use crate::types::{LeaseId, RequestLimits};
 
 /// Returns the query that the shard runs for `request`.
 pub(super) fn query(request: &RangeRequest) -> RangeQuery {

@@ -1,20 +1,22 @@
 //! Converts the results of KV commands to etcd's responses.
 
+use kvstore_core::command::etcd::{
+    EtcdOperationResult, RangeCollector, RangeResult, Record, TxnResult,
+};
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::etcd::etcdserverpb::range_request::SortTarget;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request as Operation;
+use kvstore_net::proto::etcd::etcdserverpb::response_op::Response;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
+};
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
 use tonic::Status;
 
 use super::convert::key_value;
 use super::errors::to_status;
 use super::request;
-use crate::command::etcd::{EtcdOperationResult, RangeCollector, RangeResult, Record, TxnResult};
-use crate::error::{Error, Reason};
-use crate::proto::etcd::etcdserverpb::range_request::SortTarget;
-use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;
-use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{
-    DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
-};
-use crate::proto::etcd::mvccpb::KeyValue;
 
 type Header = Option<ResponseHeader>;
 

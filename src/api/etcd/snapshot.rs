@@ -15,11 +15,15 @@ use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_snapshot::{
-    CHECKSUM_BYTES, KeyValue, Lease, SORT_BUFFER_BYTES, SnapshotFile, SnapshotWriter,
-};
 use futures::future::try_join;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
+use kvstore_core::access::{Connection, Permission};
+use kvstore_core::command::etcd::{EtcdError, Revision};
+use kvstore_db::router::{EtcdExport, EtcdExportItem, EtcdFailure, Router};
+use kvstore_db::state_machine::etcd::PAGE_BYTES;
+use kvstore_db::tasks::{spawn, spawn_blocking};
+use kvstore_net::proto::etcd::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use kvstore_net::proto::etcd::mvccpb;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,16 +33,12 @@ use super::convert::{key_bytes, key_value};
 use super::errors::to_status;
 use super::maintenance::VERSION;
 use super::{EtcdService, Reply};
-use crate::access::{Connection, Permission};
 use crate::call::Call;
-use crate::command::etcd::{EtcdError, Revision};
+use crate::etcd_snapshot::{
+    CHECKSUM_BYTES, KeyValue, Lease, SORT_BUFFER_BYTES, SnapshotFile, SnapshotWriter,
+};
 use crate::grpc::STREAM_BUFFER_BYTES;
 use crate::grpc::buffers::{ResponseStream, streaming};
-use crate::proto::etcd::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use crate::proto::etcd::mvccpb;
-use crate::router::{EtcdExport, EtcdExportItem, EtcdFailure, Router};
-use crate::state_machine::etcd::PAGE_BYTES;
-use crate::tasks::{spawn, spawn_blocking};
 
 /// The memory for building a file: two sort buffers, a page of keys, and as much again for merging.
 const BUILD_BYTES: usize = 2 * SORT_BUFFER_BYTES + 2 * PAGE_BYTES;

@@ -4,10 +4,9 @@
 //! hundred bytes once it is decoded. etcd's own limit of 128 operations applies to each branch, and
 //! does not bound their total.
 
+use kvstore_core::command::etcd::TXN_DEPTH_MAX;
+use kvstore_core::error::{Error, Reason, Result};
 use prost::encoding::{WireType, decode_key, decode_varint};
-
-use crate::command::etcd::TXN_DEPTH_MAX;
-use crate::error::{Error, Reason, Result};
 
 /// Maximum number of comparisons and operations in a transaction, at all levels together.
 const ELEMENTS_MAX: usize = 16_384;
@@ -89,10 +88,9 @@ fn malformed() -> Error {
 /// Fuzzes the limits on etcd's transactions: the decoder must find no more than they have allowed.
 #[cfg(any(test, feature = "testing"))]
 pub fn etcd_txn(message: &[u8]) {
+    use kvstore_net::proto::etcd::etcdserverpb::TxnRequest;
+    use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
     use prost::Message as _;
-
-    use crate::proto::etcd::etcdserverpb::TxnRequest;
-    use crate::proto::etcd::etcdserverpb::request_op::Request;
 
     /// Returns the elements and the depth.
     fn measure(txn: &TxnRequest) -> (usize, usize) {
@@ -121,6 +119,7 @@ pub fn etcd_txn(message: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::etcd::etcdserverpb::TxnRequest;
     use kvstore_storage::fuzzing::Target;
     use kvstore_storage::fuzzing::seeds::{run_mutations, run_seeds};
     use proptest::collection::vec;
@@ -129,7 +128,6 @@ mod tests {
     use prost::encoding::bytes::encode;
 
     use super::*;
-    use crate::proto::etcd::etcdserverpb::TxnRequest;
 
     fn field(number: u32, content: &Vec<u8>) -> Vec<u8> {
         let mut field = Vec::new();

@@ -1,12 +1,15 @@
 //! Reserves memory for transactions that return ranges. Those with more than a page of records wait
 //! in the queue of large reads, like a `Range` of that size.
 
+use kvstore_core::command::etcd::{
+    EtcdOperation, EtcdOperationResult, EtcdTxn, RangeQuery, TxnResult,
+};
+use kvstore_core::error::Result;
+use kvstore_db::router::{Freshness, RangeReader, Router};
+use kvstore_db::state_machine::etcd::PAGE_BYTES;
+
 use super::range::size_bytes;
 use crate::call::Call;
-use crate::command::etcd::{EtcdOperation, EtcdOperationResult, EtcdTxn, RangeQuery, TxnResult};
-use crate::error::Result;
-use crate::router::{Freshness, RangeReader, Router};
-use crate::state_machine::etcd::PAGE_BYTES;
 
 /// The reservation for a transaction of unknown size, which is the most that a log entry returns.
 const RESPONSE_BYTES_MAX: usize = 24 << 20;

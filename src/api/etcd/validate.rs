@@ -1,14 +1,14 @@
 //! Validates KV requests. The checks run in etcd's order, so that a request with several faults gets
 //! the same error.
 
+use kvstore_net::proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request as Operation;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use tonic::{Code, Status};
 
 use super::errors::etcd_status;
-use crate::proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;
-use crate::proto::etcd::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
 
 /// Maximum length of each list in a transaction. A nested transaction gets what the longest list
 /// of its parent leaves.

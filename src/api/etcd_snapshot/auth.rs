@@ -5,8 +5,8 @@ use std::io;
 
 use prost::Message as _;
 
-use crate::bolt::Loader;
-use crate::schema::{self, ExportReport, ROOT, Role, User};
+use crate::etcd_snapshot::bolt::Loader;
+use crate::etcd_snapshot::schema::{self, ExportReport, ROOT, Role, User};
 
 /// etcd treats a request at authentication revision 0 as anonymous.
 const AUTH_REVISION: u64 = 1;

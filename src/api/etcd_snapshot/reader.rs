@@ -4,17 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
-use encryption::UnnamedFile;
+use kvstore_encryption::UnnamedFile;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
-use crate::CHECKSUM_BYTES;
-use crate::bolt::{Cursor, Database, Entry, HEADER_BYTES, MAGIC};
-use crate::failure::{Error, Result};
-use crate::schema::{self, ExportReport, KeyValue, Lease, RevisionKey, Role, User};
-use crate::scratch::Scratch;
-use crate::sort::Sorter;
-use crate::source::Source;
+use crate::etcd_snapshot::CHECKSUM_BYTES;
+use crate::etcd_snapshot::bolt::{Cursor, Database, Entry, HEADER_BYTES, MAGIC};
+use crate::etcd_snapshot::failure::{Error, Result};
+use crate::etcd_snapshot::schema::{self, ExportReport, KeyValue, Lease, RevisionKey, Role, User};
+use crate::etcd_snapshot::scratch::Scratch;
+use crate::etcd_snapshot::sort::Sorter;
+use crate::etcd_snapshot::source::Source;
 
 /// The size of every database is a multiple of this, which reveals whether a checksum follows.
 const SECTOR_BYTES: u64 = 512;

@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use encryption::UnnamedFile;
+use kvstore_encryption::UnnamedFile;
 
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 

@@ -9,9 +9,9 @@ use std::collections::BinaryHeap;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::{mem, vec};
 
-use encryption::UnnamedFile;
+use kvstore_encryption::UnnamedFile;
 
-use crate::scratch::Scratch;
+use crate::etcd_snapshot::scratch::Scratch;
 
 /// The memory that one sort uses for unsorted records.
 pub const SORT_BUFFER_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use encryption::UnnamedFile;
+use kvstore_encryption::UnnamedFile;
 
-use crate::failure::{Error, Result};
+use crate::etcd_snapshot::failure::{Error, Result};
 
 /// The bytes of a snapshot. Cheap to clone.
 #[derive(Clone)]

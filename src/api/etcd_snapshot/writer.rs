@@ -10,12 +10,12 @@ use bytes::Bytes;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use crate::CHECKSUM_BYTES;
-use crate::auth::AuthState;
-use crate::bolt::{LoadedDatabase, Loader};
-use crate::schema::{self, KeyValue, Lease, RevisionKey};
-use crate::scratch::Scratch;
-use crate::sort::{SortedPairs, Sorter};
+use crate::etcd_snapshot::CHECKSUM_BYTES;
+use crate::etcd_snapshot::auth::AuthState;
+use crate::etcd_snapshot::bolt::{LoadedDatabase, Loader};
+use crate::etcd_snapshot::schema::{self, KeyValue, Lease, RevisionKey};
+use crate::etcd_snapshot::scratch::Scratch;
+use crate::etcd_snapshot::sort::{SortedPairs, Sorter};
 
 /// The revision of a store that was never written.
 const INITIAL_REVISION: i64 = 1;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use http_body::{Body as HttpBody, Frame};
+use kvstore_net::proto::codec::PublicCodec;
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::body::Body;
@@ -21,7 +22,6 @@ use tonic::codec::{Codec as _, EncodeBody, SingleMessageCompressionOverride};
 use tonic::{Status, Streaming};
 
 use super::messages::RequestMessages;
-use crate::proto::codec::PublicCodec;
 
 /// A response stream that several encoders can read, one after the other.
 pub struct ResponseStream<T>(Arc<Mutex<Option<Messages<T>>>>);

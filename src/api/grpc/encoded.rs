@@ -12,6 +12,7 @@ use bytes::{BufMut as _, Bytes};
 use futures::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, StatusCode};
 use http_body::{Body as HttpBody, Frame};
+use kvstore_net::proto::codec::PublicCodec;
 use parking_lot::Mutex;
 use pin_project_lite::pin_project;
 use prost::Message;
@@ -20,7 +21,6 @@ use tonic::codec::Codec as _;
 use tonic::{Response, Status, Streaming};
 
 use super::buffers::ResponseStream;
-use crate::proto::codec::PublicCodec;
 
 /// The size of the compression flag and the length that precede each gRPC message.
 const PREFIX_BYTES: usize = 5;

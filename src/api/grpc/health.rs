@@ -12,6 +12,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, stream};
+use kvstore_core::telemetry::{self, Health};
+use kvstore_net::proto::admin;
+use kvstore_net::proto::v1::aggregation_service_server::AggregationServiceServer;
+use kvstore_net::proto::v1::history_service_server::HistoryServiceServer;
+use kvstore_net::proto::v1::kv_service_server::KvServiceServer;
+use kvstore_net::proto::v1::past_state_service_server::PastStateServiceServer;
+use kvstore_net::proto::v1::pipeline_service_server::PipelineServiceServer;
+use kvstore_net::proto::v1::query_service_server::QueryServiceServer;
+use kvstore_net::proto::v1::usage_service_server::UsageServiceServer;
 use tokio_util::sync::CancellationToken;
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status};
@@ -21,15 +30,6 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::routes::SMALL_REQUEST_BYTES;
 use crate::Api;
-use crate::proto::admin;
-use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
-use crate::proto::v1::history_service_server::HistoryServiceServer;
-use crate::proto::v1::kv_service_server::KvServiceServer;
-use crate::proto::v1::past_state_service_server::PastStateServiceServer;
-use crate::proto::v1::pipeline_service_server::PipelineServiceServer;
-use crate::proto::v1::query_service_server::QueryServiceServer;
-use crate::proto::v1::usage_service_server::UsageServiceServer;
-use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
 const NAMES: [&str; 14] = [

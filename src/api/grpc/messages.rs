@@ -11,11 +11,11 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderValue, Request};
 use http_body::{Body as HttpBody, Frame};
+use kvstore_core::error::Result;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::decompress::Compression;
-use crate::error::Result;
 use crate::etcd::{paths, txn_limits};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
 use crate::middleware::admission::{SESSION, streams_requests};

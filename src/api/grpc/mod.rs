@@ -19,8 +19,13 @@ pub mod routes;
 pub mod session;
 
 use futures::TryStreamExt as _;
-use kvstore_internal_core::operations::Rpc;
-use kvstore_internal_net::grpc_methods;
+use kvstore_core::error::Error;
+use kvstore_core::operations::Rpc;
+use kvstore_net::grpc_methods;
+use kvstore_net::proto::v1::{
+    self, PipelineRequest, ScanRequest, ScanResponse, SessionRequest, SessionResponse,
+    WatchRequest, WatchResponse,
+};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -32,12 +37,7 @@ use super::call::{self, Call};
 use super::memory::CallMemory;
 use super::operations::Unary as _;
 use super::{Api, status};
-use crate::error::Error;
 use crate::lock_ttl;
-use crate::proto::v1::{
-    self, PipelineRequest, ScanRequest, ScanResponse, SessionRequest, SessionResponse,
-    WatchRequest, WatchResponse,
-};
 
 /// The largest buffer that a scan or a session keeps between messages. It is large enough for a
 /// full frame of small messages.
@@ -90,7 +90,7 @@ macro_rules! implement_services {
     )*};
 }
 
-kvstore_internal_core::operation_table!(implement_services);
+kvstore_core::operation_table!(implement_services);
 
 /// Wraps the response message of a unary RPC, and adds the RPC's headers.
 fn with_headers<T>(api: &Api, rpc: Rpc, message: T) -> Response<T> {

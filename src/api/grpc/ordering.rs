@@ -11,11 +11,11 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use kvstore_db::raft::write_order::{Turn, WriteSequence};
+use kvstore_net::proto::v1::session_request::Operation;
 use smallvec::SmallVec;
 
 use crate::kv::txn;
-use crate::proto::v1::session_request::Operation;
-use crate::raft::write_order::{Turn, WriteSequence};
 
 /// A sentinel key hash that means "every key".
 const ALL_KEYS: u64 = 0;
@@ -179,8 +179,9 @@ fn hash(key: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::v1::{GetRequest, PutRequest, RenewLeasesRequest, RevokeLeaseRequest};
+
     use super::*;
-    use crate::proto::v1::{GetRequest, PutRequest, RenewLeasesRequest, RevokeLeaseRequest};
 
     #[test]
     fn only_pipelined_writes_follow_a_pipelined_write_without_waiting() {

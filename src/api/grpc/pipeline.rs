@@ -14,7 +14,15 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt as _, Stream, StreamExt as _};
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{CallPermit, Caller};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_db::budget::Charge;
+use kvstore_db::tasks;
+use kvstore_net::proto::v1::pipelined_result::Outcome;
+use kvstore_net::proto::v1::{PipelineRequest, PipelineResponse, PipelinedCall, PipelinedResult};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -23,19 +31,12 @@ use tonic::metadata::MetadataValue;
 
 use super::buffers::{ResponseStream, streaming};
 use super::{Reply, STREAM_BUFFER_BYTES, to_status};
-use crate::access::{CallPermit, Caller};
-use crate::budget::Charge;
 use crate::call::Call;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
 use crate::memory::{CALL_BYTES, COVERED_BYTES, CallMemory};
 use crate::middleware::admission::CallAdmission;
 use crate::middleware::audit::AuditedCall;
 use crate::middleware::trace::{CallTracer, record_grpc_code};
-use crate::proto::v1::pipelined_result::Outcome;
-use crate::proto::v1::{PipelineRequest, PipelineResponse, PipelinedCall, PipelinedResult};
-use crate::util::time::{Clock as _, SystemClock};
-use crate::{Api, status, tasks};
+use crate::{Api, status};
 
 /// The response header with which a node offers pipelining.
 pub(crate) const OFFER_HEADER: &str = "kvstore-pipeline";

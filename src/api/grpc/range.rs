@@ -6,6 +6,9 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use kvstore_net::proto::codec::PublicCodec;
+use kvstore_net::proto::v1::RangeRequest;
+use kvstore_net::proto::v1::kv_service_server::KvServiceServer;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::{Grpc, NamedService};
@@ -15,9 +18,6 @@ use super::{Reply, to_status};
 use crate::Api;
 use crate::kv::range::ItemFormat;
 use crate::kv::range_reply::RangeReply;
-use crate::proto::codec::PublicCodec;
-use crate::proto::v1::RangeRequest;
-use crate::proto::v1::kv_service_server::KvServiceServer;
 
 const PATH: &str = "/kvstore.v1.KvService/Range";
 

@@ -8,6 +8,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
+use kvstore_core::telemetry::Health;
+use kvstore_net::proto::DESCRIPTORS;
+use kvstore_net::proto::v1::aggregation_service_server::AggregationServiceServer;
+use kvstore_net::proto::v1::history_service_server::HistoryServiceServer;
+use kvstore_net::proto::v1::kv_service_server::KvServiceServer;
+use kvstore_net::proto::v1::past_state_service_server::PastStateServiceServer;
+use kvstore_net::proto::v1::pipeline_service_server::PipelineServiceServer;
+use kvstore_net::proto::v1::query_service_server::QueryServiceServer;
+use kvstore_net::proto::v1::usage_service_server::UsageServiceServer;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -23,15 +32,6 @@ use super::range::RangeRoute;
 use crate::grpc::health::HealthService;
 use crate::middleware::admission::streams_requests;
 use crate::middleware::epoch::EpochService;
-use crate::proto::DESCRIPTORS;
-use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
-use crate::proto::v1::history_service_server::HistoryServiceServer;
-use crate::proto::v1::kv_service_server::KvServiceServer;
-use crate::proto::v1::past_state_service_server::PastStateServiceServer;
-use crate::proto::v1::pipeline_service_server::PipelineServiceServer;
-use crate::proto::v1::query_service_server::QueryServiceServer;
-use crate::proto::v1::usage_service_server::UsageServiceServer;
-use crate::telemetry::Health;
 use crate::{Api, status};
 
 /// Allowance for a page's encoding overhead beyond its keys and values: tags, lengths and item

@@ -7,7 +7,7 @@
 //! are read. Plain puts and deletes share a waker and a timer ([`TicketSet`]), and every other
 //! operation is a future.
 //!
-//! * At most [`RequestLimits::session_operations`](crate::types::RequestLimits) operations and
+//! * At most [`RequestLimits::session_operations`](kvstore_core::types::RequestLimits) operations and
 //!   `session_bytes` bytes are in flight. At the limit the session stops reading, so HTTP/2 flow
 //!   control applies backpressure to the client.
 //! * Operations on the same key keep their order (`ordering`). An operation that must wait blocks
@@ -24,26 +24,25 @@ use std::task::{Context, Poll, ready};
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
+use kvstore_core::access::{CallPermit, Caller};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::OpenResourceGuard;
+use kvstore_core::ticket::{Answer, Ticket, TicketSet};
+use kvstore_db::budget::Charge;
+use kvstore_db::raft::write_order::Turn;
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::{GetRequest, SessionRequest, SessionResponse, session_response};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::Status;
 
 use super::buffers::RequestStream;
 use super::ordering::{Keys, KeysInFlight, PipelinedKey};
-use crate::access::{CallPermit, Caller};
-use crate::budget::Charge;
 use crate::call::Call;
-use crate::error::{Error, Reason, Result};
 use crate::kv::pipelined::{QueuedWrite, is_plain};
 use crate::kv::{GetAttempt, txn};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
 use crate::middleware::audit::AuditedCall;
-use crate::proto::v1::session_request::Operation;
-use crate::proto::v1::session_response;
-use crate::proto::v1::{GetRequest, SessionRequest, SessionResponse};
-use crate::raft::write_order::Turn;
-use crate::telemetry::OpenResourceGuard;
-use crate::ticket::{Answer, Ticket, TicketSet};
-use crate::util::time::{Clock as _, SystemClock};
 use crate::{Api, status};
 
 /// Memory that an in-flight operation uses in addition to its message: future, queue slot and
@@ -386,7 +385,7 @@ macro_rules! define_dispatch {
     };
 }
 
-kvstore_internal_core::operation_table!(define_dispatch);
+kvstore_core::operation_table!(define_dispatch);
 
 impl Stream for Session {
     type Item = Result<SessionResponse, Status>;

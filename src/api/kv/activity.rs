@@ -1,16 +1,16 @@
 //! `GetActivity`: adds up the request samples of all nodes, and hides the keys that the client may
 //! not read.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::Permission;
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_net::proto::v1::{Activity, GetActivityRequest, GetActivityResponse};
 
-use crate::access::Permission;
 use crate::activity::BYTES_PER_WEIGHT;
 use crate::call::Call;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
 use crate::kv::RunningCall;
 use crate::kv::usage::checked_limit;
-use crate::proto::v1::{Activity, GetActivityRequest, GetActivityResponse};
 use crate::{Api, ClusterFuture};
 
 const LIMIT_DEFAULT: u32 = 10;

@@ -3,24 +3,24 @@
 //! The page token carries the partial totals, so a node keeps no state between calls, and clients
 //! need no decimal arithmetic.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_db::budget::Charge;
+use kvstore_db::router::{Aggregation, Group, Query, ReadPage, Selection, Totals, TotalsToken};
 use kvstore_json::{Field, Pointer};
+use kvstore_net::proto::v1::{
+    AggregateGroup, AggregateRequest, AggregateResponse, FieldTotals, QueryPlan,
+};
 use prost::Message as _;
 
 use super::query::add_to_plan;
 use super::range::PagedRead;
 use super::{query_options, selection, validate};
 use crate::Api;
-use crate::access::{Caller, Permission, allow};
-use crate::budget::Charge;
 use crate::call::Call;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::proto::v1::{
-    AggregateGroup, AggregateRequest, AggregateResponse, FieldTotals, QueryPlan,
-};
-use crate::router::{Aggregation, Group, Query, ReadPage, Selection, Totals, TotalsToken};
 
 /// The number of groups that a call formats before it lets other tasks run.
 const GROUPS_PER_TURN: usize = 64;

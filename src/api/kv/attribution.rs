@@ -4,15 +4,17 @@
 //! of a policy before the node does. In an open cluster without a policy, writes carry nothing.
 
 use futures::future::{BoxFuture, Either};
+use kvstore_core::access::Caller;
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::command::{Attribution, AttributionFields, COMMENT_BYTES_MAX};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::{KeyHistoryUse, Node};
+use kvstore_net::proto::v1::{
+    BatchPutRequest, DeleteRequest, PatchRequest, PutRequest, TxnRequest,
+};
 
 use super::txn::written_values;
-use crate::access::Caller;
 use crate::admin::capabilities::version_unknown;
-use crate::cluster::HistoryCatalog;
-use crate::command::{Attribution, AttributionFields, COMMENT_BYTES_MAX};
-use crate::error::{Error, Reason, Result};
-use crate::node::{KeyHistoryUse, Node};
-use crate::proto::v1::{BatchPutRequest, DeleteRequest, PatchRequest, PutRequest, TxnRequest};
 use crate::{Api, call::Call};
 
 /// A write's attribution, or the reason to reject the write. Handlers return that error only after

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::{ClusterState, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::Node;
+use kvstore_db::router::Router;
+use kvstore_db::router::catalogs::Catalog;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Api;
 use crate::call::Call;
-use crate::cluster::{ClusterState, TransitionError};
-use crate::error::{Error, Reason, Result};
 use crate::middleware::admin_call::{change_committed, describe_change};
-use crate::node::Node;
-use crate::router::Router;
-use crate::router::catalogs::Catalog;
 
 /// The entry of the catalog `C` that a request changes.
 pub(super) struct CatalogEntry<'a, C> {

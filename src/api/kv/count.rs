@@ -4,17 +4,17 @@
 //! keys, and only the matches up to the earliest stop may be counted. A node therefore returns its
 //! matching keys unless a number is likely to suffice (`router/tally.rs`).
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::error::Result;
+use kvstore_core::operations::Rpc;
+use kvstore_db::router::{PageLimits, ReadPage, Selection};
+use kvstore_net::proto::v1::{CountRequest, CountResponse};
 use tokio::time::Instant;
 
 use super::range::PagedRead;
 use super::selection;
 use crate::Api;
 use crate::call::Call;
-use crate::error::Result;
 use crate::memory::ELEMENT_BYTES;
-use crate::proto::v1::{CountRequest, CountResponse};
-use crate::router::{PageLimits, ReadPage, Selection};
 
 /// The keys that each node returns in one step.
 const STEP: PageLimits = PageLimits { items: 10_000, bytes: 512 << 10 };

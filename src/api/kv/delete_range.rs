@@ -1,15 +1,15 @@
 //! The `DeleteRange` operation. The caller needs write permission for the entire range.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::{Capability, HistoryCatalog};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_db::router::DeleteCommands;
+use kvstore_net::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
+use kvstore_storage::engine::KeyRange;
 
 use super::delete_record::{Bounds, DeleteRecord};
 use super::validate::shown_pointer as shortened;
-use crate::access::{Permission, allow};
-use crate::cluster::{Capability, HistoryCatalog};
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
-use crate::router::DeleteCommands;
-use crate::storage::KeyRange;
 use crate::{Api, call::Call};
 
 impl Api {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kvstore_core::access::Caller;
+use kvstore_core::cluster::key_hash;
+use kvstore_core::error::{Kind, Result};
+use kvstore_db::node::events::{DeleteOutcome, Event, EventKind, EventQueue};
 use tokio::time::Instant;
 
 use crate::Api;
-use crate::access::Caller;
 use crate::call::Call;
-use crate::cluster::key_hash;
-use crate::error::{Kind, Result};
 use crate::middleware::audit::{Audit, AuditedCall};
-use crate::node::events::{DeleteOutcome, Event, EventKind, EventQueue};
 
 /// The bounds of a range delete, as the client sent them. An empty bound is not set.
 #[derive(Clone, Copy)]

@@ -2,17 +2,17 @@
 
 use std::task::Poll;
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_db::router::Freshness;
+use kvstore_db::shard::ReadDocument;
 use kvstore_json::Pointer;
+use kvstore_net::proto::v1::{GetRequest, GetResponse, get_response};
 
 use super::{json_text, selection, validate};
-use crate::access::{Caller, Permission, allow};
-use crate::error::{Error, Reason, Result};
 use crate::memory::CallMemory;
-use crate::proto::v1::{GetRequest, GetResponse, get_response};
-use crate::router::Freshness;
-use crate::shard::ReadDocument;
-use crate::types::{Key, LeaseId, Value, Version};
 use crate::{Api, call::Call};
 
 /// The result of attempting a read without waiting.

@@ -1,22 +1,22 @@
 //! The lease operations. Granting, renewing and revoking need write permission for at least one key.
 //! The home shard checks that the caller owns the lease.
 
-use kvstore_internal_core::operations::Rpc;
-
-use super::validate;
-use crate::access::{Caller, Grant, Permission, allow, principal_name};
-use crate::cluster::Capability;
-use crate::command::{LeaseRef, LeaseScope, LeaseUser, TtlSeconds, Txn};
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{
+use kvstore_core::access::{Caller, Grant, Permission, allow, principal_name};
+use kvstore_core::cluster::Capability;
+use kvstore_core::command::{LeaseRef, LeaseScope, LeaseUser, TtlSeconds, Txn};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{Key, LeaseId};
+use kvstore_db::router::{LeaseLimit, Router};
+use kvstore_db::shard::leases::{KEYS_MAX, LISTED_BYTES, LiveLease};
+use kvstore_net::proto::v1::{
     GetLeaseRequest, GetLeaseResponse, GrantLeaseRequest, GrantLeaseResponse, Lease,
     ListLeasesRequest, ListLeasesResponse, RenewLeasesRequest, RenewLeasesResponse,
     RevokeLeaseRequest, RevokeLeaseResponse,
 };
-use crate::router::{LeaseLimit, Router};
-use crate::shard::leases::{KEYS_MAX, LISTED_BYTES, LiveLease};
-use crate::storage::KeyRange;
-use crate::types::{Key, LeaseId};
+use kvstore_storage::engine::KeyRange;
+
+use super::validate;
 use crate::{Api, call::Call};
 
 /// Requires write permission for any key.

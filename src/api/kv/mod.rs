@@ -42,27 +42,27 @@ use std::sync::{Arc, Once};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
-use kvstore_internal_core::operations::Rpc;
-use kvstore_internal_db::test_mode::is_unit_test;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{Key, RequestId, Value, Version};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::router::{Atomicity, Batch, ClusterCounts, Put, Query, delete_result, put_result};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_db::test_mode::is_unit_test;
+use kvstore_net::proto::v1::{
+    self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
+    DeleteResponse, GetRingRequest, GetRingResponse, PutRequest, PutResponse, StatsRequest,
+    StatsResponse, put_request,
+};
+use kvstore_storage::engine::Direction;
 
 use self::attribution::AttributionResult;
 pub(super) use self::get::GetAttempt;
 pub(super) use self::recording::RunningCall;
 use super::subject::CallSubject;
 use super::{Api, call::Call};
-use crate::access::{Permission, allow};
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::proto::v1::{
-    self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
-    DeleteResponse, GetRingRequest, GetRingResponse, PutRequest, PutResponse, StatsRequest,
-    StatsResponse, put_request,
-};
-use crate::router::{Atomicity, Batch, ClusterCounts, Put, Query, delete_result, put_result};
-use crate::storage::Direction;
-use crate::tasks::spawn_blocking;
-use crate::types::{Key, RequestId, Value, Version};
 
 impl Api {
     /// Stores one value.

@@ -1,12 +1,12 @@
 //! Converts the state machine's reason for rejecting an operation into an error for the client. The
 //! reason is only a code, so the pointer and the lease id come from the request.
 
+use kvstore_core::command::{OperationError, Outcome, Update};
+use kvstore_core::error::{Error, Reason};
+use kvstore_db::router::rejection_error;
 use kvstore_json::{Cause, PatchError};
 
 use super::validate::shown_pointer;
-use crate::command::{OperationError, Outcome, Update};
-use crate::error::{Error, Reason};
-use crate::router::rejection_error;
 
 /// Returns the error for a failed operation. `update` is that operation, if it is an update.
 pub(super) fn operation_error(

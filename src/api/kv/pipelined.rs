@@ -1,19 +1,21 @@
 //! A session's plain puts and deletes. They behave like the unary calls, but need no future, because
 //! the session waits for all their tickets together.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::command::Outcome;
+use kvstore_core::error::Result;
+use kvstore_core::operations::Rpc;
+use kvstore_core::ticket::{Answer, Ticket};
+use kvstore_core::types::{RequestId, Version};
+use kvstore_db::raft::write_order::Turn;
+use kvstore_db::router::rejection_error;
+use kvstore_net::proto::v1::{
+    DeleteRequest, DeleteResponse, PutRequest, PutResponse, session_response,
+};
 
 use super::{RunningCall, put_subject};
 use crate::Api;
-use crate::access::{Permission, allow};
 use crate::call::Call;
-use crate::command::Outcome;
-use crate::error::Result;
-use crate::proto::v1::{DeleteRequest, DeleteResponse, PutRequest, PutResponse, session_response};
-use crate::raft::write_order::Turn;
-use crate::router::rejection_error;
-use crate::ticket::{Answer, Ticket};
-use crate::types::{RequestId, Version};
 
 /// A put or delete in its shard's queue.
 pub(crate) struct QueuedWrite {

@@ -1,18 +1,18 @@
 //! The `Query` operation: a range read or count that may also be ordered by fields, test
 //! membership, ignore case, compare times, name its index and report its plan.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Caller, Permission, Rights, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::beyond_prefix;
+use kvstore_db::router::{Query, ReadPage, Selection};
+use kvstore_net::proto::v1::{self, QueryPlan, QueryRequest, QueryResponse};
+use kvstore_storage::engine::KeyRange;
 
 use super::{query_options, selection, validate};
 use crate::Api;
-use crate::access::{Caller, Permission, Rights, allow};
 use crate::call::Call;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{self, QueryPlan, QueryRequest, QueryResponse};
-use crate::router::{Query, ReadPage, Selection};
-use crate::storage::KeyRange;
-use crate::types::beyond_prefix;
 
 /// The `query_version` of responses, from which clients learn that no request field was ignored.
 const QUERY_VERSION: u32 = 3;

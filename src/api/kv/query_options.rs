@@ -1,13 +1,13 @@
 //! Validates the `order_by`, `sort`, `ignore_case`, `as_time` and `index` of a query.
 
+use kvstore_core::cluster::{INDEX_FIELDS_MAX, IndexDefinition};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::router::{Order, Selection};
 use kvstore_json::{Field, FieldTest, MembershipTest, Pointer, Test, is_time};
+use kvstore_net::proto::v1::QueryRequest;
 
 use super::selection::TERMS_MAX;
 use super::validate;
-use crate::cluster::{INDEX_FIELDS_MAX, IndexDefinition};
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::QueryRequest;
-use crate::router::{Order, Selection};
 
 /// Maximum number of entries in `ignore_case` and in `as_time`: one for each test and sort field.
 const COLLATED_MAX: usize = TERMS_MAX + INDEX_FIELDS_MAX;

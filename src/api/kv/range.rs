@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::Key;
+use kvstore_db::budget::Charge;
+use kvstore_db::router::{
+    Filter, Freshness, PageLimits, Query, ReadPage, Router, Selection, Snapshot,
+};
+use kvstore_net::proto::v1::{self, RangeRequest, RangeResponse};
 
 use super::range_reply::RangeReply;
 use super::{selection, snapshots, validate};
 use crate::Api;
-use crate::access::{Permission, allow};
-use crate::budget::Charge;
 use crate::call::Call;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{self, RangeRequest, RangeResponse};
-use crate::router::{Filter, Freshness, PageLimits, Query, ReadPage, Router, Selection, Snapshot};
-use crate::types::Key;
 
 /// How long a snapshot is kept after its last page, so that a client that lost the response can
 /// retry.

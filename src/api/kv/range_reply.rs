@@ -1,10 +1,9 @@
 //! A `RangeResponse` whose items may already be encoded.
 
 use bytes::{Buf, BufMut};
+use kvstore_net::proto::v1::RangeResponse;
 use prost::encoding::{DecodeContext, WireType};
 use prost::{DecodeError, Message};
-
-use crate::proto::v1::RangeResponse;
 
 /// Has the wire format of a [`RangeResponse`], because protobuf merges concatenated messages.
 #[derive(Debug, Default)]

@@ -3,15 +3,15 @@
 use std::future::Future;
 
 use futures::future::BoxFuture;
-use kvstore_internal_core::operations::{OperationClass, Rpc};
+use kvstore_core::access::Caller;
+use kvstore_core::error::{Cause, Error, Kind, Result};
+use kvstore_core::operations::{OperationClass, Rpc};
+use kvstore_core::telemetry::slow::FinishedCall;
+use kvstore_core::telemetry::{Outcome, Stages, Subject, stages};
 
 use super::query;
 use crate::Api;
-use crate::access::Caller;
-use crate::error::{Cause, Error, Kind, Result};
 use crate::subject::CallSubject;
-use crate::telemetry::slow::FinishedCall;
-use crate::telemetry::{Outcome, Stages, Subject, stages};
 
 /// A call in progress, for metrics and the slow request log.
 pub(crate) struct RunningCall {

@@ -5,23 +5,20 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::Stream;
-use futures::stream;
-use kvstore_internal_core::operations::Rpc;
+use futures::{Stream, stream};
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_db::budget::Charge;
+use kvstore_db::router::{Freshness, PageLimits, Query, ReadItem, Selection};
+use kvstore_net::proto::v1::{ScanRequest, ScanResponse};
 use tokio::time::{Duration, Instant};
 
-use crate::Api;
-use crate::CertificateExpiry;
-use crate::access::{Caller, Permission, allow};
-use crate::budget::Charge;
 use crate::call::Call;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::kv::RunningCall;
-use crate::kv::{selection, snapshots, validate};
+use crate::kv::{RunningCall, selection, snapshots, validate};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::proto::v1::{ScanRequest, ScanResponse};
-use crate::router::{Freshness, PageLimits, Query, ReadItem, Selection};
+use crate::{Api, CertificateExpiry};
 
 /// Page limits: large enough to amortize the cost of a page, and small enough to buffer a page for
 /// each of thousands of slow readers.

@@ -1,8 +1,9 @@
 //! Validates and describes the prefix or pattern of a quota or a history policy.
 
-use crate::access::Caller;
-use crate::cluster::{KeyPattern, KeyScope};
-use crate::error::{Error, Reason, Result};
+use kvstore_core::access::Caller;
+use kvstore_core::cluster::{KeyPattern, KeyScope};
+use kvstore_core::error::{Error, Reason, Result};
+
 use crate::kv::query::may_read_some;
 
 /// Validates the scope of a new definition, whose text may have `bytes_max` bytes.

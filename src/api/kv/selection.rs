@@ -4,20 +4,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::access::Caller;
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Value;
+use kvstore_db::budget::Charge;
+use kvstore_db::router::{Query, Selection};
 use kvstore_json::{MembershipTest, Pointer, select};
+use kvstore_net::proto::v1::{self, FieldTest, membership_test};
+use kvstore_storage::engine::KeyRange;
 
 use super::query::readable_from;
 use super::{query_options, validate};
 use crate::Api;
-use crate::access::Caller;
-use crate::budget::Charge;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
 use crate::memory::{CallMemory, ELEMENT_BYTES};
-use crate::proto::v1::{self, FieldTest, membership_test};
-use crate::router::{Query, Selection};
-use crate::storage::KeyRange;
-use crate::types::Value;
 
 /// Maximum number of tests in `filter` and `membership` together, and of pointers in `fields`. Each
 /// is a pass over a document.

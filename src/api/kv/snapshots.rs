@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::budget::{Budget, Charge, Share};
+use kvstore_db::router::{Query, Router, Snapshot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::budget::{Budget, Charge, Share};
-use crate::error::{Error, Reason, Result};
 use crate::memory::CallMemory;
-use crate::router::{Query, Router, Snapshot};
 
 /// Maximum number of open snapshots that were taken through one node. A single client may hold at
 /// most half of them.

@@ -6,24 +6,25 @@ use std::future::Future;
 
 use futures::TryFutureExt as _;
 use futures::future::Either;
-use kvstore_internal_core::operations::Rpc;
-
-use crate::access::{Caller, Permission, allow};
-use crate::cluster::Capability;
-use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome, Update};
-use crate::error::{Error, Reason, Result};
-use crate::kv::RunningCall;
-use crate::kv::attribution::AttributionResult;
-use crate::kv::leases::lease_ref;
-use crate::kv::operation_errors::operation_error;
-use crate::kv::validate;
-use crate::memory::{COVERED_BYTES, ELEMENT_BYTES};
-use crate::proto::v1::{
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::command::{
+    Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome, Update,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{Key, RequestLimits, Version};
+use kvstore_db::router::{ReadItem, Router};
+use kvstore_net::proto::v1::{
     self, AddResult, DeleteResponse, GetResult, PatchResponse, PutResponse, TouchResponse,
     TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
 };
-use crate::router::{ReadItem, Router};
-use crate::types::{Key, RequestLimits, Version};
+
+use crate::kv::attribution::AttributionResult;
+use crate::kv::leases::lease_ref;
+use crate::kv::operation_errors::operation_error;
+use crate::kv::{RunningCall, validate};
+use crate::memory::{COVERED_BYTES, ELEMENT_BYTES};
 use crate::{Api, call::Call};
 
 /// The request field names of a transaction's two branches, each of which is a list of operations.

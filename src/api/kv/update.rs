@@ -4,23 +4,23 @@
 use std::future::Future;
 
 use futures::future::BoxFuture;
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::cluster::Capability;
+use kvstore_core::command::{
+    Condition, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::Version;
+use kvstore_net::proto::v1::operation::Kind;
+use kvstore_net::proto::v1::{
+    PatchOperation, PatchRequest, PatchResponse, PutOperation, PutRequest, TouchOperation,
+    TouchRequest, TouchResponse, patch_operation, patch_request, put_operation, put_request,
+};
 
 use super::RunningCall;
 use super::attribution::AttributionResult;
 use super::operation_errors::operation_error;
 use super::txn::checked_operation;
-use crate::cluster::Capability;
-use crate::command::{
-    Condition, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
-};
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::operation::Kind;
-use crate::proto::v1::{
-    PatchOperation, PatchRequest, PatchResponse, PutOperation, PutRequest, TouchOperation,
-    TouchRequest, TouchResponse, patch_operation, patch_request, put_operation, put_request,
-};
-use crate::types::Version;
 use crate::{Api, call::Call};
 
 /// A proposed write, which resolves to the key's version.

@@ -1,14 +1,14 @@
 //! The `GetUsage` operation.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_db::shard::usage::{REPORT_BYTES_MAX, Size};
+use kvstore_net::proto::v1::{FolderUsage, GetUsageRequest, GetUsageResponse};
 
 use crate::Api;
-use crate::access::{Permission, allow};
 use crate::call::Call;
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{FolderUsage, GetUsageRequest, GetUsageResponse};
-use crate::shard::usage::{REPORT_BYTES_MAX, Size};
 
 const LIMIT_DEFAULT: u32 = 100;
 const LIMIT_MAX: u32 = 10_000;

@@ -3,19 +3,18 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use kvstore_config as config;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::command::TtlSeconds;
+use kvstore_core::error::{Cause, Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, REQUEST_ID_BYTES_MAX, RequestId, RequestLimits, Value};
+use kvstore_db::router::{Freshness, PageLimits};
 use kvstore_json::{FieldTest, Patch, Pointer, Test};
+use kvstore_net::proto::admin::{ReplaceNodeRequest, UpdateClusterSettingsRequest};
+use kvstore_net::proto::v1::{self, Consistency, field_test, patch_operation};
 use serde::de::IgnoredAny;
 
-use crate::DOCUMENT_PATH;
-use crate::cluster::NodeName;
-use crate::command::TtlSeconds;
-use crate::config;
-use crate::error::{Cause, Error, Reason, Result};
-use crate::json_syntax;
-use crate::proto::admin::{ReplaceNodeRequest, UpdateClusterSettingsRequest};
-use crate::proto::v1::{self, Consistency, field_test, patch_operation};
-use crate::router::{Freshness, PageLimits};
-use crate::types::{Key, LeaseId, REQUEST_ID_BYTES_MAX, RequestId, RequestLimits, Value};
+use crate::{DOCUMENT_PATH, json_syntax};
 
 /// Maximum nesting depth of arrays and objects in a document. Many JSON parsers cannot read deeper
 /// documents.
@@ -362,7 +361,7 @@ pub(crate) fn in_entry(error: Error, key: &str) -> Error {
 
 /// Validates the node name in the request field `field`.
 pub fn node(field: &'static str, name: String) -> Result<NodeName> {
-    if crate::cluster::is_name(&name) {
+    if kvstore_core::cluster::is_name(&name) {
         return Ok(NodeName(name));
     }
     let message =

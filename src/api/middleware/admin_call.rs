@@ -17,15 +17,15 @@ use std::task::{Context, Poll, ready};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Response;
+use kvstore_core::access::{CallPermit, Caller};
+use kvstore_core::error::Error;
+use kvstore_core::telemetry::traces::current;
+use kvstore_db::node::events::on_behalf_of;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 
-use crate::access::{CallPermit, Caller};
-use crate::error::Error;
 use crate::middleware::audit::{Audit, AuditedCall, OK, denial_of, result_of};
-use crate::node::events::on_behalf_of;
-use crate::telemetry::traces::current;
 
 /// The logged result of a change that may or may not have been applied.
 const UNKNOWN: &str = "Unknown";

@@ -15,14 +15,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use kvstore_core::access::{ANONYMOUS, Caller, Connection, KEY_HASH, Origin, causes};
+use kvstore_core::error::{Error, Kind, Reason};
+use kvstore_db::node::events::Event;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::access::{ANONYMOUS, Caller, Connection, KEY_HASH, Origin, causes};
-use crate::error::{Error, Kind, Reason};
 use crate::middleware::admin_call::deny_current;
-use crate::node::events::Event;
 use crate::rest::paths;
 
 /// The path prefixes of the administrative gRPC services, whose method names are distinct.

@@ -34,18 +34,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::Either;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use kvstore_internal_core::operations::{Audience, Rpc};
+use kvstore_core::access::{
+    Access, COMMON_NAME_PREFIX, CallPermit, Caller, Connection, Permission, TOKEN, TokenHash,
+    allow, causes,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::{Audience, Rpc};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
 use crate::ClientCertificate;
-use crate::access::{
-    Access, COMMON_NAME_PREFIX, CallPermit, Caller, Connection, Permission, TOKEN, TokenHash,
-    allow, causes,
-};
 use crate::admin::authorize::permission_of;
-use crate::error::{Error, Reason, Result};
 use crate::etcd::{self, paths::is_etcd_path};
 use crate::middleware::admin_call::{AdminCall, AdminFuture};
 use crate::middleware::admission::{PIPELINE, SESSION, refused};
@@ -53,9 +54,7 @@ use crate::middleware::audit::{
     Audit, AuditedCall, admin_method, admin_operation, denial_of, refused_key,
 };
 use crate::middleware::client::ClientConnection;
-use crate::rest::console;
-use crate::rest::paths;
-use crate::util::time::{Clock as _, SystemClock};
+use crate::rest::{console, paths};
 
 /// Makes browsers prompt for a user name and password. The password is the token.
 const BASIC_CHALLENGE: HeaderValue =

@@ -4,13 +4,13 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use kvstore_core::error::Result;
+use kvstore_db::budget::{Account, Budget, Charge, ClientId, Share};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::InFlight;
 use crate::ClientCertificate;
-use crate::budget::{Account, Budget, Charge, ClientId, Share};
-use crate::error::Result;
 
 /// One client's usage of the request and memory budgets for key/value calls.
 #[derive(Debug)]

@@ -21,11 +21,11 @@ use std::task::{Context, Poll};
 use futures::future::Either;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, Request, Response, header};
+use kvstore_config::Cors;
+use kvstore_core::error::{Error, Reason, Result};
 use tonic::body::Body;
 use tower::Service;
 
-use crate::config::Cors;
-use crate::error::{Error, Reason, Result};
 use crate::rest;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");

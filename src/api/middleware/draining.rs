@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Version};
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use kvstore_core::error::{Error, Reason};
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::error::{Error, Reason};
 use crate::middleware::admission::{BodyRejection, InFlight};
 
 /// How long a request body may stall during shutdown before the request is aborted.

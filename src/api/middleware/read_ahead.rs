@@ -14,12 +14,12 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
+use kvstore_db::budget::{Account, Charge, Share};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::budget::{Account, Charge, Share};
 use crate::memory::COVERED_BYTES;
 use crate::status;
 
@@ -151,10 +151,10 @@ impl HttpBody for ReadAhead {
 mod tests {
     use futures::{StreamExt as _, stream};
     use http_body_util::{BodyExt as _, StreamBody};
+    use kvstore_db::budget::{Budget, ClientId};
     use tokio::task::yield_now;
 
     use super::*;
-    use crate::budget::{Budget, ClientId};
 
     const WINDOW: usize = 64 << 10;
 

@@ -10,11 +10,11 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use kvstore_db::budget::Charge;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::client::{ClientConnection, Unsent};
-use crate::budget::Charge;
 use crate::memory::{COVERED_BYTES, CallMemory};
 
 /// Memory that a queued frame uses in addition to its data.

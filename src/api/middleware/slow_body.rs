@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use kvstore_core::error::{Error, Reason};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::codegen::StdError;
 
 use super::admission::BodyRejection;
 use crate::call::ClientDeadline;
-use crate::error::{Error, Reason};
 
 /// The longest wait for the next part of a body.
 const SILENCE_MAX: Duration = Duration::from_secs(10);

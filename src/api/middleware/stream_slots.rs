@@ -7,9 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Result};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::error::{Error, Result};
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 

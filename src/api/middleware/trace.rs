@@ -2,7 +2,7 @@
 //!
 //! The id comes from the client's `traceparent` header, or from an `x-request-id` of 32 hex digits,
 //! as proxies send. If neither is present, an id is generated lazily. Inner layers read it from the
-//! current call ([`current`](crate::telemetry::traces::current)).
+//! current call ([`current`](kvstore_core::telemetry::traces::current)).
 //!
 //! A unary call's span ends with the response headers, and a stream's span ends with the stream.
 //! Work within a stream is not sampled, so a long stream produces a single span.
@@ -15,6 +15,11 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use kvstore_core::telemetry::Tracer;
+use kvstore_core::telemetry::traces::current::{Call, InCall};
+use kvstore_core::telemetry::traces::{
+    ActiveSpan, AttributeValue, Parent, SpanId, TraceContext, TraceId, read_state,
+};
 use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -23,11 +28,6 @@ use tower::{Layer, Service};
 use crate::is_etcd_path;
 use crate::middleware::admission::PIPELINE;
 use crate::middleware::audit;
-use crate::telemetry::Tracer;
-use crate::telemetry::traces::current::{Call, InCall};
-use crate::telemetry::traces::{
-    ActiveSpan, AttributeValue, Parent, SpanId, TraceContext, TraceId, read_state,
-};
 
 /// The W3C header with the client's trace id and parent span.
 pub(crate) const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -285,11 +285,11 @@ mod tests {
     use std::time::Duration;
 
     use http_body_util::{BodyExt as _, StreamBody};
+    use kvstore_core::error::Error;
     use prometheus::IntCounter;
     use tower::{ServiceExt as _, service_fn};
 
     use super::*;
-    use crate::error::Error;
     use crate::{rest, status};
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";

@@ -8,9 +8,9 @@ use bytes::{Bytes, BytesMut};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, Version, header};
 use http_body_util::BodyExt as _;
+use kvstore_core::error::{Error, Reason, Result};
 
 use crate::decompress::{Compression, too_large};
-use crate::error::{Error, Reason, Result};
 use crate::memory::CallMemory;
 use crate::middleware::admission;
 

@@ -5,10 +5,9 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, header};
-
-use crate::error::{Error, Reason, Result};
-use crate::types::as_text;
-use crate::util::text;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::as_text;
+use kvstore_storage::util::text;
 
 /// Names of ISO 8859-1 in `charset=`.
 const LATIN_1: [&str; 3] = ["iso-8859-1", "latin1", "l1"];

@@ -8,8 +8,7 @@
 //! `If-Unmodified-Since` and `If-Range` are ignored, as the RFC requires.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-
-use crate::error::{Error, Reason, Result};
+use kvstore_core::error::{Error, Reason, Result};
 
 /// A version that no key ever has. A write that requires this version passes through validation as
 /// usual, and then always fails with a version mismatch.

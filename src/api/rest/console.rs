@@ -14,37 +14,32 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use kvstore_db::tasks::spawn_blocking;
 use tokio::sync::Mutex;
-
-use crate::tasks::spawn_blocking;
 
 /// The console's content security policy.
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// The console's files, as tuples of URL path, content type and content.
 const FILES: [(&str, &str, &[u8]); 7] = [
-    ("/", "text/html; charset=utf-8", include_bytes!("../../../../console/dist/index.html")),
-    (
-        "/app.js",
-        "text/javascript; charset=utf-8",
-        include_bytes!("../../../../console/dist/app.js"),
-    ),
+    ("/", "text/html; charset=utf-8", include_bytes!("../../../console/dist/index.html")),
+    ("/app.js", "text/javascript; charset=utf-8", include_bytes!("../../../console/dist/app.js")),
     (
         "/pages.js",
         "text/javascript; charset=utf-8",
-        include_bytes!("../../../../console/dist/pages.js"),
+        include_bytes!("../../../console/dist/pages.js"),
     ),
     (
         "/editor.js",
         "text/javascript; charset=utf-8",
-        include_bytes!("../../../../console/dist/editor.js"),
+        include_bytes!("../../../console/dist/editor.js"),
     ),
-    ("/style.css", "text/css; charset=utf-8", include_bytes!("../../../../console/dist/style.css")),
-    ("/icon.svg", "image/svg+xml", include_bytes!("../../../../console/dist/icon.svg")),
+    ("/style.css", "text/css; charset=utf-8", include_bytes!("../../../console/dist/style.css")),
+    ("/icon.svg", "image/svg+xml", include_bytes!("../../../console/dist/icon.svg")),
     (
         "/licences.txt",
         "text/plain; charset=utf-8",
-        include_bytes!("../../../../console/dist/licences.txt"),
+        include_bytes!("../../../console/dist/licences.txt"),
     ),
 ];
 

@@ -7,22 +7,21 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::v1::{
+    Consistency, DeleteRequest, GetRequest, PatchRequest, PutRequest, get_response, patch_request,
+    put_request,
+};
 use serde::Serialize;
 
 use crate::Api;
 use crate::call::Call;
-use crate::error::{Error, Reason, Result};
 use crate::kv::validate;
-use crate::proto::v1::{
-    Consistency, DeleteRequest, GetRequest, PatchRequest, PutRequest, get_response, patch_request,
-    put_request,
-};
 use crate::rest::conditions::entity_tag;
 use crate::rest::decode::errors;
-use crate::rest::fields;
 use crate::rest::paths::{self, BodyFormat};
 use crate::rest::transcode::to_json;
-use crate::rest::{Body, BufferedRequest, error_response, json_response};
+use crate::rest::{Body, BufferedRequest, error_response, fields, json_response};
 
 /// The `Accept-Patch` header: the media types of JSON Merge Patch and JSON Patch.
 const PATCH_TYPES: &str = "application/merge-patch+json, application/json-patch+json";

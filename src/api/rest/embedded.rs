@@ -9,13 +9,13 @@ use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kvstore_internal_net::proto::routes::Route;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::as_text;
+use kvstore_net::proto::routes::Route;
 use serde::Deserialize as _;
 use serde_json::value::RawValue;
 
-use crate::error::{Error, Reason, Result};
 use crate::rest::fields::{self, Text};
-use crate::types::as_text;
 
 /// The fields that hold JSON text, in lowerCamelCase and snake_case. No message that has documents
 /// uses these names for anything else.
@@ -219,11 +219,11 @@ fn find_string(json: &[u8]) -> Option<Range<usize>> {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::v1::TxnRequest;
     use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
-    use crate::proto::v1::TxnRequest;
     use crate::rest::fuzzing::decode;
 
     /// Generates documents whose members are named like message fields.

@@ -1,13 +1,13 @@
 //! The fuzz target for the REST decoder, exported through [`crate::fuzzing`].
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::v1::TxnRequest;
 use serde::de::IgnoredAny;
 
 use super::decode::Input;
 use super::embedded::{self, ValueForm};
 use super::fields;
 use super::paths::Target;
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::TxnRequest;
 
 /// Fuzzes the decoding of a request. Invalid input must never cause a panic or an internal error,
 /// and only JSON is accepted. The input has one line each for the method, the path and the query,

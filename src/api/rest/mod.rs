@@ -36,6 +36,8 @@ use axum::extract::Request;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use kvstore_core::access::Caller;
+use kvstore_core::error::{Error, Kind, Reason, Result};
 
 use self::body::Incoming;
 use self::conditions::{Conditions, NO_VERSION, version_of};
@@ -48,8 +50,6 @@ use super::memory::{COVERED_BYTES, CallMemory, ELEMENT_BYTES};
 use super::middleware::audit::DeniedKey;
 use super::middleware::epoch::EpochHeader;
 use super::{Api, elements, status};
-use crate::access::Caller;
-use crate::error::{Error, Kind, Reason, Result};
 
 /// Maximum attempts at a conditional write while concurrent writers keep changing the key.
 const ATTEMPTS_MAX: usize = 16;

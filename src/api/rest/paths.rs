@@ -6,10 +6,9 @@
 use std::borrow::Cow;
 
 use http::{HeaderValue, Method};
-use kvstore_internal_net::proto::routes::{ROUTES, Route};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::routes::{ROUTES, Route};
 use percent_encoding::percent_decode_str;
-
-use crate::error::{Error, Reason, Result};
 
 /// The URL prefix for reading and writing plain JSON documents, without gRPC transcoding. The rest
 /// of the path is a key.

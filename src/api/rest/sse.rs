@@ -7,9 +7,8 @@ use axum::body::Body;
 use futures::{Stream, StreamExt as _, stream};
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use kvstore_net::proto::v1::WatchRequest;
 use serde::Deserialize;
-
-use crate::proto::v1::WatchRequest;
 
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 

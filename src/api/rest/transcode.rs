@@ -4,6 +4,8 @@ use axum::body::Body;
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt as _};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::v1::WatchRequest;
 use rest_over_grpc::transcoding::{StreamEncoding, StreamingResponse};
 use serde::Serialize;
 
@@ -14,9 +16,7 @@ use super::sse::{self, StreamFormat};
 use super::{BufferedRequest, json_response};
 use crate::admin::users;
 use crate::call::Call;
-use crate::error::{Error, Reason, Result};
 use crate::operations::{Unary, UnaryVisitor, visit_unary};
-use crate::proto::v1::WatchRequest;
 use crate::{Api, status};
 
 /// Calls `rpc` with the request message in `wire`.

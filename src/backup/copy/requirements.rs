@@ -1,7 +1,8 @@
 //! What a copy requires of the node into which it is restored.
 
+use kvstore_core::cluster::{Capability, ShardLayout};
+
 use super::Manifest;
-use crate::cluster::{Capability, ShardLayout};
 
 impl Manifest {
     pub fn is_etcd_mode(&self) -> bool {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::thread;
 
+use kvstore_core::command::{Change, Command};
+use kvstore_core::types::{Key, ShardId, Value};
+use kvstore_db::node::testing::{Files, TestReplica};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::util::time::{Clock, Timestamp};
 use kvstore_storage::wal::Level;
 use tempfile::TempDir;
 
 use super::*;
-use crate::command::{Change, Command};
-use crate::node::testing::{Files, TestReplica};
-use crate::storage::memory::MemoryEnvironment;
-use crate::types::{Key, ShardId, Value};
-use crate::util::time::{Clock, Timestamp};
 
 const SHARDS: u32 = 3;
 

@@ -8,8 +8,9 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem, private};
+
 use super::MANIFEST;
-use crate::util::fs::{FileSystem as _, RealFileSystem, private};
 
 const SUFFIX: &str = ".unfinished";
 

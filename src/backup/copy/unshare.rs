@@ -8,7 +8,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::util::fs::{FileSystem as _, RealFileSystem, private};
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem, private};
 
 /// The bytes between two syncs. Syncing more at once would stall the node's write-ahead log.
 const CHUNK_BYTES: u64 = 2 << 20;

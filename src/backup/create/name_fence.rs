@@ -5,10 +5,10 @@
 //! Each run therefore stores its id, and checks the id before it writes a file under that name.
 //! Targets have no conditional writes, so an upload that has already begun is not fenced.
 
+use kvstore_core::cluster::key_hash;
+use kvstore_core::error::{Error, Reason, Result};
 use uuid::Uuid;
 
-use crate::cluster::key_hash;
-use crate::error::{Error, Reason, Result};
 use crate::manifest::path_of;
 use crate::target::BackupTarget;
 

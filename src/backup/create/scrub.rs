@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt as _};
+use kvstore_core::error::{Error, Reason, Result};
 
 use super::FILES_MAX;
 use crate::Progress;
-use crate::error::{Error, Reason, Result};
 use crate::manifest::BackupManifest;
 use crate::prepared::check_file;
 use crate::target::{BackupTarget, Fault, StoredFile};

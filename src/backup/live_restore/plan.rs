@@ -10,20 +10,20 @@
 //! | key to delete | `03`, key | its version (8) |
 
 use futures::future::LocalBoxFuture;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Value, Version};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::state_machine::record::{StoredDocument, document_row};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{DeleteRequest, Item, RangeRequest, item};
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::coding::Cursor;
 
 use super::{ConflictPolicy, LiveRestore, Write};
 use crate::BackupError;
-use crate::error::{Error, Reason, Result};
-use crate::net::Client;
-use crate::proto::v1::{DeleteRequest, Item, RangeRequest, item};
-use crate::raft::blocking::blocking;
 use crate::restore::{RestoreReport, joined};
 use crate::scratch_engine::ScratchEngine;
-use crate::state_machine::record::{StoredDocument, document_row};
-use crate::storage::KeyRange;
-use crate::tasks::spawn_blocking;
-use crate::types::{Value, Version};
-use crate::util::coding::Cursor;
 
 const SAVED: u8 = 1;
 const EXISTING: u8 = 2;

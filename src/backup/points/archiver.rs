@@ -9,6 +9,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use kvstore_core::cluster::{ClusterState, ContinuousBackup, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::router::Router;
+use kvstore_db::tasks::spawn;
+use kvstore_net::proto::admin::{
+    self, GetContinuousBackupRequest, GetContinuousBackupResponse, RestorableWindow, RestoreGap,
+};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -19,16 +27,8 @@ use super::format::PointName;
 use super::index::{PointIndex, Window};
 use super::snapshot::Reads;
 use super::writer::PointWriter;
-use crate::cluster::{ClusterState, ContinuousBackup, TransitionError};
-use crate::error::{Error, Reason, Result};
 use crate::node_target::{on_thread, unusable};
-use crate::proto::admin::{
-    self, GetContinuousBackupRequest, GetContinuousBackupResponse, RestorableWindow, RestoreGap,
-};
-use crate::router::Router;
 use crate::target::Retries;
-use crate::tasks::spawn;
-use crate::util::time::{Clock as _, SystemClock};
 use crate::{Agent, BackupTarget};
 
 /// Interval between checks of the settings and the leadership.

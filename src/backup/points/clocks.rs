@@ -5,12 +5,12 @@
 //! runs from when the last source closed, on its target's clock. That can extend a TTL slightly.
 //! An expired key still cannot reappear, because its expiry is a logged change.
 
+use kvstore_core::cluster::{ShardGroups, SwitchRecord};
+use kvstore_core::types::ShardId;
+use kvstore_db::injected_bugs::{self, Bug};
 use serde::{Deserialize, Serialize};
 
 use super::format::PointShard;
-use crate::cluster::{ShardGroups, SwitchRecord};
-use crate::injected_bugs::{self, Bug};
-use crate::types::ShardId;
 
 /// A switch between a restore point and its predecessor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

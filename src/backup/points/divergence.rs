@@ -7,6 +7,10 @@
 //! Writers find each other through the file `head`. In every round, each writer reads the file and
 //! then replaces it, so a change between two rounds shows that another writer is running.
 
+use kvstore_core::cluster::SwitchRecord;
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+use kvstore_db::shard::export::{ExportOutcome, ExportRequest, ROLLED_BACK};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -17,10 +21,6 @@ use super::latest::DataVersion;
 use super::retired_keys::LogTail;
 use super::snapshot::{PointSnapshot, Reads};
 use crate::BackupTarget;
-use crate::cluster::SwitchRecord;
-use crate::error::Result;
-use crate::shard::export::{ExportOutcome, ExportRequest, ROLLED_BACK};
-use crate::types::ShardId;
 
 /// A writer's knowledge of the other writers.
 pub(super) struct DivergenceDetector {

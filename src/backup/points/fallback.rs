@@ -3,9 +3,10 @@
 //! The anchor of a base is itself a point with an earlier base. That backup and the segments since
 //! its own anchor give the same keys, so it can replace a base that is corrupt or missing.
 
+use kvstore_core::error::{Error, Reason, Result};
+
 use super::format::{Base, PointManifest, PointName};
 use super::index::PointIndex;
-use crate::error::{Error, Reason, Result};
 use crate::manifest::path_of;
 use crate::target::Fault;
 use crate::{BackupTarget, read_manifest};

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::Node;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::Agent;
-use crate::cluster::NodeName;
-use crate::error::{Error, Reason, Result};
-use crate::node::Node;
 use crate::rpc::BackupRequest;
 
 /// Interval between checks of the leader and the quorums, and between attempts.

@@ -13,6 +13,11 @@
 //! of manifests from a bucket would take many minutes. All files except segments are JSON with a
 //! checksum, like the manifest of a backup.
 
+use kvstore_core::cluster::{IndexCatalog, QuotaCatalog};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::shard::export::ShardSummary;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -20,13 +25,8 @@ use uuid::Uuid;
 use super::clocks::{PointClocks, PointSwitch};
 use super::history::WriterId;
 use super::users::PointUsers;
-use crate::cluster::{IndexCatalog, QuotaCatalog};
-use crate::error::{Error, Reason, Result};
 use crate::manifest::{seal, unseal};
-use crate::raft::blocking::blocking;
-use crate::shard::export::ShardSummary;
 use crate::target::{BackupTarget, Fault};
-use crate::types::ShardId;
 
 pub(super) const INDEX: &str = "points/index";
 pub(super) const DATA: &str = "points/data";
@@ -401,7 +401,7 @@ mod tests {
     }
 
     /// A manifest of format 2, which every later release must read.
-    const FORMAT_2: &str = include_str!("../../../../fuzz/corpus/restore_point/manifest-2");
+    const FORMAT_2: &str = include_str!("../../../fuzz/corpus/restore_point/manifest-2");
 
     async fn store_and_read(json: &str) -> Result<PointManifest> {
         let name = serde_json::from_str::<PointManifest>(json).expect("a manifest").name;
@@ -440,8 +440,8 @@ mod tests {
     /// The bytes of format 1, which every later release must read.
     #[tokio::test]
     async fn point_of_format_1_is_readable() {
-        use crate::shard::export::ExportedRow;
-        use crate::util::coding::Cursor;
+        use kvstore_db::shard::export::ExportedRow;
+        use kvstore_storage::util::coding::Cursor;
 
         let path = "points/index/00000000-0000-0000-0000-000000000000/\
             0000000002000-0000000000000002-0000000000000009-1000-10-next.json";

@@ -1,9 +1,10 @@
 //! The fuzz target for the files of restore points.
 
+use kvstore_db::shard::export::ExportedRow;
+use kvstore_storage::util::coding::Cursor;
+
 use super::clocks::PointClocks;
 use super::format::{PointManifest, PointName};
-use crate::shard::export::ExportedRow;
-use crate::util::coding::Cursor;
 
 /// Fuzzes the decoders of file names, manifests, and the rows of a segment.
 pub fn restore_point(data: &[u8]) {

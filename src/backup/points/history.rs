@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::error::{Error, Reason, Result};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -15,7 +16,6 @@ use super::format::{
 };
 use super::index::{COVERED_MS_MAX, PointIndex, RestoreTime};
 use crate::BackupTarget;
-use crate::error::{Error, Reason, Result};
 
 /// Identifies one period in which a node writes restore points. A history has the id of its first
 /// writer.

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
 use uuid::Uuid;
 
 use super::format::{DATA, INDEX, PointManifest, PointName, format_time, unless_corrupt};
 use super::history::WriterId;
-use crate::error::{Error, Reason, Result};
 use crate::target::BackupTarget;
 
 /// The interval between the points of an idle cluster.

@@ -7,10 +7,11 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use kvstore_core::error::{Error, Result};
+use kvstore_core::types::ShardId;
+
 use super::format::{PointManifest, PointName, PointShard};
 use super::index::{CLOCK_TOLERANCE_MS, PointIndex, last_until};
-use crate::error::{Error, Result};
-use crate::types::ShardId;
 use crate::{BackupManifest, BackupTarget};
 
 /// A summary of the shards' version counters, which never decreases within one cluster.

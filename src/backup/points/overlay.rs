@@ -13,22 +13,22 @@ use std::collections::{BTreeMap, VecDeque};
 
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{LeaseId, ShardId};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_db::shard::export::ExportedRow;
+use kvstore_db::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument, document_key};
+use kvstore_net::proto::admin::LoadedLease;
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::coding::Cursor;
 use uuid::Uuid;
 
 use super::clocks::{PointClocks, PointSwitch};
 use super::fallback::BaseChoice;
 use super::format::{Base, PointManifest, PointName, Segment, corrupt, format_time};
 use super::index::PointIndex;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::LoadedLease;
-use crate::raft::blocking::blocking;
 use crate::scratch_engine::ScratchEngine;
-use crate::shard::export::ExportedRow;
-use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument, document_key};
-use crate::storage::KeyRange;
 use crate::target::BackupTarget;
-use crate::types::{LeaseId, ShardId};
-use crate::util::coding::Cursor;
 use crate::{Progress, VerifiedBackup};
 
 const LEASE: u8 = DOCUMENTS_END[0];

@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures::future::try_join_all;
+use kvstore_core::cluster::{ShardGroups, SwitchRecord};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::shard::export::{
+    ExportRequest, LogPosition, ROLLED_BACK, UNLOGGED, logged_keys, page_bytes,
+};
 
 use super::format::PointShard;
 use super::snapshot::{READS_MAX, Reads};
-use crate::cluster::{ShardGroups, SwitchRecord};
-use crate::error::Result;
-use crate::injected_bugs::{self, Bug};
-use crate::shard::export::{
-    ExportRequest, LogPosition, ROLLED_BACK, UNLOGGED, logged_keys, page_bytes,
-};
-use crate::types::ShardId;
 
 /// The cause of a discontinuity if a retired log lacks the needed changes.
 const DROPPED: &str = "the change logs from before a resharding were no longer available";

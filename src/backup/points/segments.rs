@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kvstore_core::cluster::SwitchRecord;
+use kvstore_core::error::Result;
+use kvstore_db::shard::export::{
+    ExportOutcome, ExportRequest, ExportedRow, HistoryMark, page_bytes,
+};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::format::{PointManifest, Segment};
 use super::retired_keys::RetiredKeys;
 use super::snapshot::{PointSnapshot, READS_MAX, unexpected_page};
-use crate::cluster::SwitchRecord;
-use crate::error::Result;
-use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow, HistoryMark, page_bytes};
 use crate::target::BackupTarget;
 
 /// While retired logs are exported, every view is read this often, because an idle view expires

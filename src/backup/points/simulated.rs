@@ -9,25 +9,25 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{RetentionPolicy, ShardLayout};
+use kvstore_core::error::Result;
+use kvstore_core::types::LeaseId;
+use kvstore_db::router::{Freshness, PageLimits, Query, ReadItem, Router};
+use kvstore_db::shard::export::{ExportOutcome, ExportRequest, ExportedRow};
+use kvstore_storage::engine::{Checkpoint, Direction, KeyRange};
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::fs::{FileSystem, MemoryFileSystem, read_file, replace_file};
+use kvstore_storage::util::time::Clock;
 use tokio::time::Instant;
 
 use super::format::{Base, PointManifest, PointName};
 use super::index::PointIndex;
 use super::snapshot::Reads;
 use super::writer::{EXPIRED, PointWriter, Round};
-use crate::cluster::{RetentionPolicy, ShardLayout};
-use crate::error::Result;
 use crate::manifest::{BackupManifest, ManifestShard, path_of};
 use crate::restore::read;
-use crate::router::{Freshness, PageLimits, Query, ReadItem, Router};
 use crate::scratch_engine::ScratchEngine;
-use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow};
 use crate::simulated::SimBackup;
-use crate::storage::{Checkpoint, Direction, KeyRange};
-use crate::types::LeaseId;
-use crate::util::coding::Cursor;
-use crate::util::fs::{FileSystem, MemoryFileSystem, read_file, replace_file};
-use crate::util::time::Clock;
 use crate::{Agent, BackupTarget, Retention, VerifiedBackup, leases, prune_cluster, read_manifest};
 
 const INTERVAL: Duration = Duration::from_secs(1);

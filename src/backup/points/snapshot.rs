@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kvstore_core::cluster::{ClusterState, SwitchRecord};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::node::ShardRoute;
+use kvstore_db::router::{Router, Snapshot};
+use kvstore_db::shard::export::{ExportOutcome, ExportPage, ExportRequest, page_bytes};
+use kvstore_db::state_machine::Changes;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::format::PointShard;
 use crate::Agent;
-use crate::cluster::{ClusterState, SwitchRecord};
-use crate::error::{Error, Reason, Result};
-use crate::node::ShardRoute;
-use crate::router::{Router, Snapshot};
-use crate::shard::export::{ExportOutcome, ExportPage, ExportRequest, page_bytes};
-use crate::state_machine::Changes;
-use crate::types::ShardId;
 
 /// Maximum number of pages that are read concurrently.
 pub(super) const READS_MAX: usize = 4;

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::stream::{self, StreamExt as _};
+use kvstore_core::access::Document;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout_at;
@@ -16,10 +19,7 @@ use super::index::{PointIndex, RestoreTime};
 use super::latest::DataVersion;
 use super::overlay::MANIFEST_READS_MAX;
 use super::snapshot::Reads;
-use crate::access::Document;
-use crate::error::{Error, Reason, Result};
 use crate::target::BackupTarget;
-use crate::util::time::{Clock as _, SystemClock};
 use crate::{BackupManifest, list};
 
 /// The cluster's roles, users and tokens in a restore point.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use futures::stream::{self, StreamExt as _};
+use kvstore_core::error::{Error, Result};
 
 use super::format::{DATA, PointManifest, PointName, corrupt, format_time};
 use super::index::PointIndex;
 use super::overlay::MANIFEST_READS_MAX;
-use crate::error::{Error, Result};
 use crate::manifest::path_of;
 use crate::target::{BackupTarget, Depth, Fault};
 use crate::{Progress, VerifyReport};

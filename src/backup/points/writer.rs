@@ -8,6 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{IndexCatalog, QuotaCatalog, SwitchRecord};
+use kvstore_core::error::{Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::random_id;
+use kvstore_db::router::Router;
+use kvstore_storage::util::time::Clock;
 use uuid::Uuid;
 
 use super::clocks::PointSwitch;
@@ -21,15 +28,8 @@ use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS};
 use super::segments::SegmentWriter;
 use super::snapshot::{PointSnapshot, Reads};
 use super::users::PointUsers;
-use crate::cluster::{IndexCatalog, QuotaCatalog, SwitchRecord};
-use crate::error::{Reason, Result};
-use crate::injected_bugs::{self, Bug};
 use crate::manifest::path_of;
-use crate::raft::types::random_id;
-use crate::router::Router;
 use crate::target::BackupTarget;
-use crate::types::ShardId;
-use crate::util::time::Clock;
 
 /// After this many consecutive rounds whose snapshot has expired, a new chain begins, because the
 /// backlog is evidently too large to export.

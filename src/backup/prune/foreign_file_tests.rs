@@ -4,9 +4,10 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use kvstore_net::Client;
+
 use super::tests::store;
 use super::*;
-use crate::net::Client;
 use crate::{Key, create};
 
 const KEEP_ONE: RetentionPolicy = RetentionPolicy { last: 1, hourly: 0, daily: 0, weekly: 0 };

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::HistoryPolicy;
+use kvstore_db::state_machine::key_history::rows::{Timeline, VersionRow};
+
 use super::SimBackup;
-use crate::cluster::HistoryPolicy;
 use crate::parts::PartRows;
-use crate::state_machine::key_history::rows::{Timeline, VersionRow};
 
 impl SimBackup {
     /// Returns the versions of each key, oldest first. Fails unless they are exactly those that the

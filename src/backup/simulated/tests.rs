@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, KeyGroups, ShardGroups, ShardLayout, VersionGate as _};
+use kvstore_core::command::{
+    Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
+};
+use kvstore_core::types::RequestId;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::proto::admin::LoadedLease;
+use kvstore_simulator::seeds::{replay_command, selected};
+use kvstore_simulator::{Shape, shape, simulate, wait};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
 use super::*;
-use crate::cluster::{Capability, KeyGroups, ShardGroups, ShardLayout, VersionGate as _};
-use crate::command::{
-    Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
-};
-use crate::injected_bugs::{self, Bug};
-use crate::proto::admin::LoadedLease;
-use crate::raft::types::GroupId;
-use crate::sim::seeds::{replay_command, selected};
-use crate::sim::{Shape, shape, simulate, wait};
 use crate::tests::Play;
-use crate::types::RequestId;
 
 const KEYS: u32 = 8;
 
@@ -260,7 +260,7 @@ fn retry_of_a_partial_batch_is_never_falsely_acknowledged() {
 
 #[test]
 fn malformed_request_ids_are_rejected() {
-    use crate::proto::admin::LoadedRequestId;
+    use kvstore_net::proto::admin::LoadedRequestId;
     simulate(1, async || {
         let cluster = TestCluster::start(1, 1, Instant::now()).await;
         let run = cluster.agent().begin_load(7).await.expect("it is empty").run;
@@ -272,7 +272,10 @@ fn malformed_request_ids_are_rejected() {
             LoadedRequestId { lives_ms: 0, ..valid.clone() },
         ] {
             let loaded = cluster.agent().load_request_ids(run, 0, 0, vec![invalid]).await;
-            assert_eq!(loaded.expect_err("invalid").reason(), crate::error::Reason::InvalidRequest);
+            assert_eq!(
+                loaded.expect_err("invalid").reason(),
+                kvstore_core::error::Reason::InvalidRequest
+            );
         }
         cluster.agent().load_request_ids(run, 0, 0, vec![valid]).await.expect("stored");
         cluster.play.cluster.end().await;
@@ -313,7 +316,10 @@ fn lease_moves_to_its_new_home_with_its_owner_and_remaining_time() {
         for (id, granted_ttl) in [(0, 1), (1, 1), (u64::MAX, 1), (lease.id, 0)] {
             let invalid = vec![LoadedLease { id, granted_ttl, ..lease.clone() }];
             let loaded = agent.load_with_leases(0, 2, 0, Vec::new(), invalid).await;
-            assert_eq!(loaded.expect_err("invalid").reason(), crate::error::Reason::InvalidRequest);
+            assert_eq!(
+                loaded.expect_err("invalid").reason(),
+                kvstore_core::error::Reason::InvalidRequest
+            );
         }
         target.play.cluster.end().await;
     });

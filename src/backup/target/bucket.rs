@@ -8,9 +8,11 @@ use std::path::Path as File;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use encryption::FileCursor;
 use futures::StreamExt as _;
 use futures::stream::{self, TryStreamExt as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::raft::blocking::blocking;
+use kvstore_encryption::FileCursor;
 use object_store::aws::Checksum;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, WriteMultipart};
@@ -18,8 +20,6 @@ use parking_lot::Mutex;
 
 use super::provider::ClientSettings;
 use super::{Depth, Fault, LIST_BYTES_MAX, Retries, StoredFile, create_scratch, read_scratch};
-use crate::error::{Error, Reason, Result};
-use crate::raft::blocking::blocking;
 
 /// Part size of a multipart upload.
 const PIECE_BYTES: usize = 8 << 20;
@@ -373,7 +373,7 @@ impl Bucket {
 /// Describes `error` with its root cause, which the HTTP client omits from its own messages.
 fn describe(error: &object_store::Error) -> String {
     let summary = error.to_string();
-    let cause = crate::net::root(error);
+    let cause = kvstore_net::root(error);
     let message = if summary.contains(&cause) { summary } else { format!("{summary}: {cause}") };
 
     if cause.contains("UnknownIssuer") || cause.contains("No CA certificates") {

@@ -8,11 +8,11 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use kvstore_core::error::{Error, Result};
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem, private};
 use tempfile::TempDir;
 
 use super::{Depth, LIST_BYTES_MAX, StoredFile};
-use crate::error::{Error, Result};
-use crate::util::fs::{FileSystem as _, RealFileSystem, private};
 
 /// Name prefix of staging directories. A prune removes those left by a crash.
 const UNFINISHED: &str = ".unfinished-";
@@ -91,7 +91,7 @@ impl Directory {
 
     pub(super) fn read(&self, path: &str) -> Result<Option<Vec<u8>>> {
         let file = self.0.join(path);
-        match crate::util::fs::read_file(&RealFileSystem, &file, LIST_BYTES_MAX) {
+        match kvstore_storage::util::fs::read_file(&RealFileSystem, &file, LIST_BYTES_MAX) {
             Ok(content) => Ok(Some(content)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed("read", &file, &error)),

@@ -4,7 +4,7 @@
 //! an outage says nothing about any file. `object_store` exposes neither the status nor the body of
 //! a response, so both are taken from its error text, which the tests against mock servers cover.
 
-use crate::error::{Error, Reason};
+use kvstore_core::error::{Error, Reason};
 
 /// The name of the error metadata that holds a [`Fault`].
 const METADATA: &str = "target_fault";

@@ -101,7 +101,7 @@ impl MetadataServer {
                         response.status()
                     ));
                 }
-                Err(error) => crate::net::root(&error),
+                Err(error) => kvstore_net::root(&error),
             };
 
             if Instant::now() >= deadline {

@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -21,7 +22,6 @@ use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 
 use super::google_metadata::{HOST_VARIABLE, MetadataServer};
 use super::watchdog::WatchdogConnector;
-use crate::error::{Error, Reason, Result};
 
 /// The age of a request after which a failure is final. It is long so that a download over a narrow
 /// link can still be resumed, and so the number of retries is what limits an outage.

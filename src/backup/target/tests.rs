@@ -55,7 +55,7 @@ async fn files_round_trip_through_each_kind_of_target() {
         let to = scratch().expect("a directory");
         let to = to.path().join("000001.sst");
         place.fetch("tables/00/t.sst", &to).await.expect("fetches");
-        let fetched = crate::util::fs::read_file(&*scratch_file_system(), &to, u64::MAX);
+        let fetched = kvstore_storage::util::fs::read_file(&*scratch_file_system(), &to, u64::MAX);
         assert!(fetched.expect("readable") == content);
         assert_eq!(is_plaintext(&to), is_plain_directory);
         place.remove(there.keys()).await.expect("removes");

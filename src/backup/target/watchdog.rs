@@ -178,7 +178,9 @@ impl Watchdog {
 /// Gives `error` the kind for which `object_store` retries it (`Request`), or does not (`Unknown`).
 fn reclassify(error: HttpError) -> HttpError {
     let kind = match error.kind() {
-        HttpErrorKind::Connect if crate::net::root(&error).contains("invalid peer certificate") => {
+        HttpErrorKind::Connect
+            if kvstore_net::root(&error).contains("invalid peer certificate") =>
+        {
             HttpErrorKind::Unknown
         }
         HttpErrorKind::Timeout => HttpErrorKind::Unknown,

@@ -1,16 +1,14 @@
 //! Tests the hand-written codec against the generated protobuf code, in both directions.
 
-use prost::Message as _;
-
-use super::*;
-use kvstore_internal_net::proto::admin::{
-    EchoRequest, EchoResponse, EchoStreamRequest, EchoStreamResponse,
-};
-use kvstore_internal_net::proto::v1::session_request::Operation;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::admin::{EchoRequest, EchoResponse, EchoStreamRequest, EchoStreamResponse};
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::{
     self, BatchPutRequest, GetRequest, GetResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, SessionRequest, SessionResponse, get_response, put_request, session_response,
 };
+use prost::Message as _;
+
+use super::*;
 
 const GET: BenchOp = BenchOp::Get { key: 42 };
 const PUT: BenchOp = BenchOp::Put { key: 42, revision: 1, if_version: Some(300) };

@@ -5,20 +5,20 @@ use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use kvstore_api::hash_password;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{DeletePasswordRequest, ListPasswordsRequest, SetPasswordRequest};
+use kvstore_net::tls::read_password;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::Output;
 use serde_json::json;
 
 use super::warn_pending_nodes;
-use crate::api::hash_password;
-use crate::cli::admin::InspectArgs;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::Output;
-use crate::net::Client;
-use crate::net::tls::read_password;
-use crate::proto::admin::{DeletePasswordRequest, ListPasswordsRequest, SetPasswordRequest};
+use crate::admin::InspectArgs;
 
 /// The arguments of `kvstore user password`.
 #[derive(Args)]
-pub(in crate::cli) struct PasswordArgs {
+pub(crate) struct PasswordArgs {
     /// Name of the user
     name: String,
     /// Read the new password from the first line of this file that is not a comment; `-` is stdin

@@ -1,12 +1,13 @@
 //! Converts the prefixes of roles for etcd mode, in which each character of a native key is one byte
 //! of an etcd key. Roles store native prefixes, so `ü` as etcd's clients send it is `Ã¼` in a role.
 
-use crate::backup::etcd_mode_of;
-use crate::cli::admin::InspectArgs;
-use crate::cli::error::Result;
-use crate::command::etcd::notation;
-use crate::net::Client;
-use crate::proto::admin::{GetKeyspaceRequest, SetRoleRequest};
+use kvstore_backup::etcd_mode_of;
+use kvstore_core::command::etcd::notation;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{GetKeyspaceRequest, SetRoleRequest};
+use kvstore_tools::error::Result;
+
+use crate::admin::InspectArgs;
 
 /// True if all prefixes are ASCII, and so mean the same in both modes.
 pub(super) fn is_ascii<'a>(mut prefixes: impl Iterator<Item = &'a String>) -> bool {

@@ -1,22 +1,22 @@
 //! The parts of a backup other than keys: restores the requested parts, and reports the rest.
 
 use clap::ValueEnum;
-use serde_json::{Value, json};
-use uuid::Uuid;
-
-use crate::access::Document;
-use crate::backup::points::{LatestUsers, latest_users};
-use crate::backup::{BackupManifest, BackupTarget, SavedSettings};
-use crate::cli::access::warn_pending_nodes;
-use crate::cli::confirmation::ConfirmationArgs;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{count, print_message};
-use crate::error::Reason;
-use crate::net::{Client, Failure};
-use crate::proto::admin::{
+use kvstore_backup::points::{LatestUsers, latest_users};
+use kvstore_backup::{BackupManifest, BackupTarget, SavedSettings};
+use kvstore_core::access::Document;
+use kvstore_core::error::Reason;
+use kvstore_net::proto::admin::{
     BackupRevocations, ContinuousBackup, EndRestoreRequest, RestoreMetadataRequest,
     RestoreMetadataResponse, SetContinuousBackupRequest, WhoAmIRequest,
 };
+use kvstore_net::{Client, Failure};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{count, print_message};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::access::warn_pending_nodes;
+use crate::confirmation::ConfirmationArgs;
 
 /// A value of `--with` and `--only`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

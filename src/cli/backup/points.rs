@@ -1,17 +1,16 @@
 //! Restore points on the command line: parses `--at`, and lists the windows.
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
+use kvstore_backup::BackupTarget;
+use kvstore_backup::points::{PointIndex, RestoreTime, format_time};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::args::OutputArgs;
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Output, age, print_message};
 use serde_json::json;
 
-use crate::backup::BackupTarget;
-use crate::backup::points::{PointIndex, RestoreTime, format_time};
-use crate::cli::args::OutputArgs;
-use crate::cli::error::Result;
-use crate::cli::output::{Output, age, print_message};
-use crate::util::time::{Clock as _, SystemClock};
-
 /// Parses `--at`.
-pub(in crate::cli) fn restore_time(text: &str) -> Result<RestoreTime, String> {
+pub(crate) fn restore_time(text: &str) -> Result<RestoreTime, String> {
     parse_time(text, SystemClock.now().as_millis())
 }
 

@@ -7,27 +7,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 use clap::ValueEnum;
+use kvstore_backup::points::RestoreTime;
+use kvstore_backup::{
+    self as backup, Aging, BackupManifest, BackupTarget, ConflictPolicy, LiveRestore,
+    PrefixRestore, RestorePlan, RestoreReport, VerifiedBackup,
+};
+use kvstore_db::node::Downtime;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{RangeRequest, ScanRequest};
+use kvstore_server as server;
+use kvstore_tools::args::{ConfigArgs, Connection, OutputArgs};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{Output, count, print_message};
 use serde_json::{Value, json};
 
 use self::selection::KeySelection;
 use self::source::RestoreSource;
 use super::metadata::{MetadataPlan, Part, Revocations};
 use super::{Bar, INCONSISTENT, KeyArgs, is_interactive, object, points, summary};
-use crate::backup::points::RestoreTime;
-use crate::backup::{
-    self, Aging, BackupManifest, BackupTarget, ConflictPolicy, LiveRestore, PrefixRestore,
-    RestorePlan, RestoreReport, VerifiedBackup,
-};
-use crate::cli::args::{ConfigArgs, Connection, OutputArgs};
-use crate::cli::block_on;
-use crate::cli::confirmation::{ConfirmationArgs, Preview};
-use crate::cli::error::{Error, Result};
-use crate::cli::notation::Notation;
-use crate::cli::output::{Output, count, print_message};
-use crate::net::Client;
-use crate::node::Downtime;
-use crate::proto::v1::{RangeRequest, ScanRequest};
-use crate::server;
+use crate::block_on;
+use crate::confirmation::{ConfirmationArgs, Preview};
 
 pub(super) const RESTORE_HELP: &str =
     "Without --name or --at, restores the newest data, whether it is in a backup or in a restore point.
@@ -48,7 +48,7 @@ directory of a stopped node. The node configuration options apply only to this c
 /// `kvstore backup restore`.
 #[derive(clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a command-line flag")]
-pub(in crate::cli) struct Restore {
+pub(crate) struct Restore {
     /// Directory or URL that was given to `backup create`, or a single-node copy
     place: String,
     /// Restore this backup, without the restore points after it

@@ -1,13 +1,13 @@
 //! Previews what the nodes may prune after a change of the backup schedule.
 
+use kvstore_backup::continuous_status;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{BackupSchedule, ListBackupsRequest, StoredBackup};
+use kvstore_tools::error::Result;
+use kvstore_tools::output::count;
 use serde_json::{Value, json};
 
-use crate::backup::continuous_status;
-use crate::cli::error::Result;
-use crate::cli::key_history::period;
-use crate::cli::output::count;
-use crate::net::Client;
-use crate::proto::admin::{BackupSchedule, ListBackupsRequest, StoredBackup};
+use crate::key_history::period;
 
 /// The largest page of backups.
 const LISTED_MAX: u32 = 1_000;

@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvstore_backup::continuous_status;
+use kvstore_core::cluster;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{
+    BackupSchedule, ContinuousBackup, GetClusterSettingsRequest, ListBackupsRequest, RunningBackup,
+    SetContinuousBackupRequest, StartBackupRequest, UpdateClusterSettingsRequest,
+};
+use kvstore_tools::args::{Connection, OutputArgs, period, period_or_zero};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, age, print_message};
 use serde_json::json;
 
 use super::retention::RetentionLoss;
 use super::{KeepArgs, is_interactive};
-use crate::backup::continuous_status;
-use crate::cli::args::{Connection, OutputArgs, period, period_or_zero};
-use crate::cli::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, age, print_message};
-use crate::cluster;
-use crate::net::Client;
-use crate::proto::admin::{
-    BackupSchedule, ContinuousBackup, GetClusterSettingsRequest, ListBackupsRequest, RunningBackup,
-    SetContinuousBackupRequest, StartBackupRequest, UpdateClusterSettingsRequest,
-};
+use crate::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
 
 /// The default interval between restore points, in seconds.
 const POINT_INTERVAL_SECONDS: u32 = 10;
@@ -35,7 +35,7 @@ nodes delete existing backups or restore points asks for confirmation.";
 
 /// `kvstore backup schedule`.
 #[derive(clap::Args)]
-pub(in crate::cli) struct Schedule {
+pub(crate) struct Schedule {
     /// Interval between backups, aligned to midnight UTC, such as 15m, 1h or 7d; 0 disables
     /// scheduled and continuous backups
     #[arg(long, value_name = "TIME", value_parser = period_or_zero)]

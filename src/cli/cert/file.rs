@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use kvstore_api::certificate_id;
+use kvstore_core::access::{COMMON_NAME_PREFIX, CertificateId};
+use kvstore_net::tls::{CertificateInfo, SignedContent, common_name, facts};
+use kvstore_tools::error::Result;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::file_error;
-use crate::access::{COMMON_NAME_PREFIX, CertificateId};
-use crate::api::certificate_id;
-use crate::cli::error::Result;
-use crate::net::tls::{CertificateInfo, SignedContent, common_name, facts};
 
 /// Maximum size of a certificate file.
 const FILE_BYTES_MAX: u64 = 1 << 20;

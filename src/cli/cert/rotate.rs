@@ -9,16 +9,16 @@
 //! The files in the CA's directory, including the `next-*` and `last-*` files, determine the next
 //! step. They are updated after all other files, so an interrupted step is repeated in full.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
+
+use kvstore_net::tls::{Authority, CA, ClusterSecrets, SECRET, SECRETS_MAX};
+use kvstore_storage::util::time::Timestamp;
 
 use super::{
     CA_KEY, OPEN_MODE, Result, SECRET_MODE, directories, failed, file_error, issue, kind_and_name,
     new_secret, read, subjects, write,
 };
-use crate::net::tls::{Authority, CA, ClusterSecrets, SECRET, SECRETS_MAX};
-use crate::util::time::Timestamp;
 
 const NEXT_SECRET: &str = "next-cluster-secret";
 const NEXT_CA: &str = "next-ca.crt";
@@ -154,7 +154,7 @@ fn replace(out: &Path, name: &str, text: &str, mode: u32) -> Result<()> {
 }
 
 /// True if two PEM texts have a certificate in common.
-pub(in crate::cli) fn share_a_certificate(one: &str, other: &str) -> bool {
+pub(crate) fn share_a_certificate(one: &str, other: &str) -> bool {
     let other = certificates(other);
     certificates(one).iter().any(|certificate| other.contains(certificate))
 }

@@ -3,23 +3,23 @@
 use std::path::Path;
 
 use clap::Subcommand;
+use kvstore_core::access::{COMMENT_BYTES_MAX, CertificateId};
+use kvstore_net::Failure;
+use kvstore_net::proto::admin::{
+    AllowCertificatesRequest, ListCertificateRulesRequest, ReinstateCertificateRequest,
+    RevokeCertificateRequest,
+};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, visible};
 use serde_json::json;
 
 use super::file::{self, FileCertificate};
 use super::file_error;
-use crate::access::{COMMENT_BYTES_MAX, CertificateId};
-use crate::cli::access::{time, warn_pending_nodes};
-use crate::cli::admin::InspectArgs;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, visible};
-use crate::net::Failure;
-use crate::proto::admin::{
-    AllowCertificatesRequest, ListCertificateRulesRequest, ReinstateCertificateRequest,
-    RevokeCertificateRequest,
-};
+use crate::access::{time, warn_pending_nodes};
+use crate::admin::InspectArgs;
 
 #[derive(Subcommand)]
-pub(in crate::cli) enum RuleCommand {
+pub(crate) enum RuleCommand {
     /// Revoke one client certificate on all nodes; needs no CA key
     Revoke(Revoke),
     /// Undo the revocation of a certificate
@@ -42,7 +42,7 @@ impl RuleCommand {
 }
 
 #[derive(clap::Args)]
-pub(in crate::cli) struct Revoke {
+pub(crate) struct Revoke {
     /// Certificate file, or the id from `kvstore cert show` or the audit log
     certificate: String,
     /// Note for `kvstore cert rules`, stored after the file's common name
@@ -79,7 +79,7 @@ impl Revoke {
 }
 
 #[derive(clap::Args)]
-pub(in crate::cli) struct Reinstate {
+pub(crate) struct Reinstate {
     /// Certificate file, or the id from `kvstore cert rules`
     certificate: String,
     #[command(flatten)]
@@ -107,7 +107,7 @@ impl Reinstate {
 }
 
 #[derive(clap::Args)]
-pub(in crate::cli) struct Allow {
+pub(crate) struct Allow {
     /// Certificate file, or the id from `kvstore cert show` or the audit log
     #[arg(required_unless_present = "all")]
     certificate: Option<String>,

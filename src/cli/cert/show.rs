@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use kvstore_net::tls::Files;
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_tools::args::OutputArgs;
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Output, visible};
 use serde_json::json;
 
 use super::{directories, failed, file, file_error};
-use crate::cli::admin::row;
-use crate::cli::args::OutputArgs;
-use crate::cli::error::Result;
-use crate::cli::output::{Output, visible};
-use crate::net::tls::Files;
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
+use crate::admin::row;
 
 /// Prints the certificates in a file, or in a directory and its immediate subdirectories.
 pub(super) fn run(path: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 
+use kvstore_net::tls::{CallerSecurity, NodeFiles, NodeRequirements};
 use tempfile::TempDir;
 
 use super::*;
-use crate::net::tls::{CallerSecurity, NodeFiles, NodeRequirements};
 
 const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 

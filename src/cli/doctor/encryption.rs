@@ -1,10 +1,10 @@
 //! Finds the data that stays unprotected in a cluster that uses encryption at rest.
 
-use encryption::PLAINTEXT;
+use kvstore_encryption::PLAINTEXT;
+use kvstore_net::proto::admin::{GetEncryptionResponse, NodeEncryption, SilentNode};
 
-use crate::cli::encryption::{encrypts, nodes_where};
-use crate::cli::findings::Finding;
-use crate::proto::admin::{GetEncryptionResponse, NodeEncryption, SilentNode};
+use crate::encryption::{encrypts, nodes_where};
+use crate::findings::Finding;
 
 /// A way in which a node exposes data despite encryption at rest.
 struct Exposure {
@@ -79,8 +79,9 @@ pub(super) fn check(state: &GetEncryptionResponse, reported: &[SilentNode]) -> V
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::admin::KeyUsage;
+
     use super::*;
-    use crate::proto::admin::KeyUsage;
 
     fn secured_node(active_key: &str) -> NodeEncryption {
         let mut key = KeyUsage::default();

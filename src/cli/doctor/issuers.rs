@@ -1,10 +1,11 @@
 //! Reports unfit CAs in the command's own `ca.crt`. The command still trusts them, because an
 //! operator needs it to repair the cluster.
 
-use crate::cli::args::Connection;
-use crate::cli::findings::Finding;
-use crate::net::tls::Trust;
-use crate::util::time::{Clock as _, SystemClock};
+use kvstore_net::tls::Trust;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::args::Connection;
+
+use crate::findings::Finding;
 
 pub(super) fn check(connection: &Connection) -> Option<Finding> {
     let unfit = Trust::unfit_issuers_in(connection.authorities()?, SystemClock.now());

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use encryption::PLAINTEXT;
+use kvstore_encryption::PLAINTEXT;
 
 use super::modes::exposed_mode;
-use crate::cli::findings::Finding;
+use crate::findings::Finding;
 
 /// Checks the items of `kvstore.storage.encryption.key-files`. `data` is the canonical data directory.
 pub(super) fn check(key_files: &[String], data: &Path) -> Vec<Finding> {

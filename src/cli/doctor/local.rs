@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use kvstore_config::{Config, Engine};
+use kvstore_server::{FILES_BESIDE_TABLES, IDENTITY, resolve_etcd_mode};
 use rustix::process::{Resource, getrlimit};
 
 use super::{ConfigArgs, key_files, modes};
-use crate::cli::findings::Finding;
-use crate::config::{Config, Engine};
-use crate::server::{FILES_BESIDE_TABLES, IDENTITY, resolve_etcd_mode};
+use crate::findings::Finding;
 
 /// The mounts of this process, on Linux.
 const MOUNTS: &str = "/proc/self/mountinfo";

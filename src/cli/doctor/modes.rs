@@ -8,10 +8,11 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::cli::findings::Finding;
-use crate::cli::output::count;
-use crate::config::Config;
-use crate::util::fs::visit_usage;
+use kvstore_config::Config;
+use kvstore_storage::util::fs::visit_usage;
+use kvstore_tools::output::count;
+
+use crate::findings::Finding;
 
 /// The permission bits of a file's group.
 const GROUP: u32 = 0o070;

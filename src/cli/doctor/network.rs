@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cli::findings::Finding;
-use crate::cli::output::time;
-use crate::proto::admin::{NodeHealth, PeerLink, SilentNode};
+use kvstore_net::proto::admin::{NodeHealth, PeerLink, SilentNode};
+use kvstore_tools::output::time;
+
+use crate::findings::Finding;
 
 const UP: &str = "up";
 const DOWN: &str = "down";

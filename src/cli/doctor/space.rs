@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{
+    FolderUsage, GetUsageRequest, ListQuotasRequest, ListTenantsRequest, TenantUsage,
+};
+use kvstore_tools::args::Connection;
+use kvstore_tools::output::{count, quoted, size};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::cli::admin::mark_estimate;
-use crate::cli::args::Connection;
-use crate::cli::findings::Finding;
-use crate::cli::folder_usage;
-use crate::cli::output::{count, quoted, size};
-use crate::cli::shell::prefix_option;
-use crate::net::Client;
-use crate::proto::v1::{
-    FolderUsage, GetUsageRequest, ListQuotasRequest, ListTenantsRequest, TenantUsage,
-};
+use crate::admin::mark_estimate;
+use crate::findings::Finding;
+use crate::folder_usage;
+use crate::shell::prefix_option;
 
 /// The levels of folders to list, and the folders on each level.
 const LEVELS_MAX: usize = 3;
@@ -207,10 +207,10 @@ impl FullestTenants {
 mod tests {
     use std::net::TcpListener;
 
+    use kvstore_net::Endpoint;
     use tokio::time::Instant;
 
     use super::*;
-    use crate::net::Endpoint;
 
     #[tokio::test(start_paused = true)]
     async fn unresponsive_cluster_is_reported_early_unless_its_version_has_no_quotas() {

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::cli::findings::Finding;
-use crate::proto::admin::{Node, Shard};
+use kvstore_net::proto::admin::{Node, Shard};
+
+use crate::findings::Finding;
 
 const REMEDY: &str = "spread the nodes evenly over at least three zones (kvstore.node.zone), with a replication factor of at least 3; the voters then move automatically";
 

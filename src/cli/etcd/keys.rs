@@ -1,24 +1,24 @@
 //! The subcommands of `kvstore etcd` that read and write keys. Most are the native commands with
 //! etcd's [`Notation`].
 
+use kvstore_net::proto::admin::{GetKeyspaceRequest, GetKeyspaceResponse};
+use kvstore_tools::args::Connection;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::{Notation, etcd_argument};
+use kvstore_tools::output::Output;
 use serde_json::json;
 use tonic::Code;
 
-use crate::cli::activity::ActivityArgs;
-use crate::cli::admin::InspectArgs;
-use crate::cli::args::Connection;
-use crate::cli::error::{Error, Result};
-use crate::cli::folder_usage::Usage;
-use crate::cli::notation::{Notation, etcd_argument};
-use crate::cli::output::Output;
-use crate::cli::{delete, history, index, kv, lease, quota, range, update, watch};
-use crate::proto::admin::{GetKeyspaceRequest, GetKeyspaceResponse};
+use crate::activity::ActivityArgs;
+use crate::admin::InspectArgs;
+use crate::folder_usage::Usage;
+use crate::{delete, history, index, kv, lease, quota, range, update, watch};
 
 const HELP: &str = r"As in etcdctl, keys are UTF-8 and lease ids are hexadecimal. In a key, \xNN stands for any byte.
 JSON output has native keys and decimal lease ids, so that `kvstore batch` can import it.";
 
 #[derive(clap::Subcommand)]
-pub(in crate::cli) enum Command {
+pub(crate) enum Command {
     /// Print the value of a key, byte for byte
     #[command(mut_args = etcd_argument, after_help = HELP)]
     Get(kv::Get),
@@ -45,7 +45,7 @@ pub(in crate::cli) enum Command {
     Count(range::Count),
     /// Compute the sum, minimum, maximum and average of fields
     #[command(mut_args(etcd_argument))]
-    Aggregate(crate::cli::aggregate::Aggregate),
+    Aggregate(crate::aggregate::Aggregate),
     /// Stream changes to keys
     #[command(mut_args = etcd_argument, after_help = HELP)]
     Watch(watch::Watch),

@@ -3,10 +3,9 @@
 mod keys;
 
 use clap::Subcommand;
-use kvstore_internal_transfer::etcd::{Inspect, MIGRATE_HELP, Migrate};
-
-use super::error::Result;
-use super::output::Output;
+use kvstore_tools::error::Result;
+use kvstore_tools::etcd::{Inspect, MIGRATE_HELP, Migrate};
+use kvstore_tools::output::Output;
 
 /// `kvstore etcd ...`.
 #[derive(Subcommand)]

@@ -12,10 +12,10 @@ use super::mistakes::spelling_hint;
 use super::{leading_field, list, unexpected};
 
 /// The value of one option. Without the alias, clap would expect one expression per argument.
-pub(in crate::cli) type Expressions = Vec<Field>;
+pub(crate) type Expressions = Vec<Field>;
 
 /// Parses one expression. In the API's spelling, its JSON Pointer may contain any character.
-pub(in crate::cli) fn expression(text: &str) -> Result<Field, String> {
+pub(crate) fn expression(text: &str) -> Result<Field, String> {
     match Field::parse(text) {
         Ok(field) => Ok(field),
         Err(error) if text.starts_with('/') => Err(error.to_string()),
@@ -26,13 +26,13 @@ pub(in crate::cli) fn expression(text: &str) -> Result<Field, String> {
     }
 }
 
-pub(in crate::cli) fn expression_list(text: &str) -> Result<Expressions, String> {
+pub(crate) fn expression_list(text: &str) -> Result<Expressions, String> {
     list(text, leading_expression).map_err(|error| spelling_hint(text).map_or(error, str::to_owned))
 }
 
 /// Parses `--order-by`. An argument that starts with `/` is one JSON Pointer even if it contains
 /// commas, as in release 0.4.0.
-pub(in crate::cli) fn ordering(text: &str) -> Result<Expressions, String> {
+pub(crate) fn ordering(text: &str) -> Result<Expressions, String> {
     if text.is_empty() || text.starts_with('/') {
         return Ok(vec![expression(text)?]);
     }

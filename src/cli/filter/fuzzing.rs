@@ -1,14 +1,14 @@
 //! The fuzz target for field tests, field lists, field expressions and the notation of etcd keys.
 
 use kvstore_json::Field;
+use kvstore_net::proto::v1::membership_test::Test as Membership;
+use kvstore_tools::notation::check_round_trip;
 use serde::de::IgnoredAny;
 
 use super::{
     DocumentTest, Test, comparison_test, document_test, expression, expression_list, field,
     field_list, field_test, ordering,
 };
-use crate::cli::notation::check_round_trip;
-use crate::proto::v1::membership_test::Test as Membership;
 
 /// No input may cause a panic, or produce an invalid pointer or operand.
 pub fn field_syntax(data: &[u8]) {

@@ -1,10 +1,10 @@
 //! Parses the membership tests `FIELD contains VALUE`, `FIELD contains-any LIST` and `FIELD in LIST`.
 
+use kvstore_net::proto::v1::MembershipTest;
+use kvstore_net::proto::v1::membership_test::Test;
 use serde::de::IgnoredAny;
 
 use super::{leading_field, operand};
-use crate::proto::v1::MembershipTest;
-use crate::proto::v1::membership_test::Test;
 
 /// Returns `None` unless `text` starts with a field and one of the keywords.
 pub(super) fn membership_test(text: &str) -> Option<Result<MembershipTest, String>> {

@@ -1,11 +1,12 @@
 //! Warns when a filter matches nothing only because the stored values have another type, as when
 //! `active=true` is applied to the string `"true"` from a CSV file.
 
+use kvstore_net::Client;
+use kvstore_net::proto::v1::field_test::Test;
+use kvstore_net::proto::v1::{Consistency, FieldTest, RangeRequest};
+use kvstore_tools::output::print_message;
+
 use super::lenient_number;
-use crate::cli::output::print_message;
-use crate::net::Client;
-use crate::proto::v1::field_test::Test;
-use crate::proto::v1::{Consistency, FieldTest, RangeRequest};
 
 /// Maximum number of tests whose type is varied. Each combination costs one request.
 const VARIED_TESTS_MAX: usize = 4;
@@ -14,7 +15,7 @@ const VARIED_TESTS_MAX: usize = 4;
 ///
 /// Each attempt reads one page, which bounds the work for a large range. Errors are ignored,
 /// because the command has already succeeded.
-pub(in crate::cli) async fn warn_of_other_types(client: &Client, query: RangeRequest) {
+pub(crate) async fn warn_of_other_types(client: &Client, query: RangeRequest) {
     let tests = query.filter.iter().enumerate();
     let alternatives: Vec<_> = tests
         .filter_map(|(position, test)| Some((position, with_other_type(test)?)))

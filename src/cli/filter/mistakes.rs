@@ -4,11 +4,10 @@
 //! `/tags/*` may name real members. They get a warning unless a sample of the documents has them.
 
 use kvstore_json::{Collation, Field, Pointer, is_time, select};
-
-use crate::cli::output::{print_message, quoted};
-use crate::net::Client;
-use crate::proto::v1::item::Content;
-use crate::proto::v1::{Consistency, RangeRequest};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::item::Content;
+use kvstore_net::proto::v1::{Consistency, RangeRequest};
+use kvstore_tools::output::{print_message, quoted};
 
 /// The number of documents with which fields are compared.
 const SAMPLE_DOCUMENTS: u32 = 20;
@@ -83,14 +82,14 @@ fn ordering_hint(position: usize, field: &Field) -> Option<&'static str> {
 }
 
 /// Warns of misspelled fields in an ordering of `range`. Ordinary fields cost no request.
-pub(in crate::cli) async fn check_ordering(client: &Client, range: RangeRequest, fields: &[Field]) {
+pub(crate) async fn check_ordering(client: &Client, range: RangeRequest, fields: &[Field]) {
     if fields.iter().enumerate().any(|(position, field)| ordering_hint(position, field).is_some()) {
         Sample::read(client, range).await.misspellings(fields, ordering_hint).for_each(warn);
     }
 }
 
 /// Warns of the fields of a new index that are misspelled, or do not fit the documents.
-pub(in crate::cli) async fn check_index(client: &Client, prefix: &str, fields: &[Field]) {
+pub(crate) async fn check_index(client: &Client, prefix: &str, fields: &[Field]) {
     let prefix = (!prefix.is_empty()).then(|| prefix.to_owned());
     let sample = Sample::read(client, RangeRequest { prefix, ..RangeRequest::default() }).await;
 

@@ -22,6 +22,8 @@ mod mistakes;
 #[cfg(test)]
 mod tests;
 
+use kvstore_net::proto::v1::field_test::Test;
+use kvstore_net::proto::v1::{FieldTest, MembershipTest};
 use serde::de::IgnoredAny;
 
 pub(super) use self::expression::{Expressions, expression, expression_list, ordering};
@@ -29,8 +31,6 @@ use self::membership::membership_test;
 pub(super) use self::mismatch::warn_of_other_types;
 use self::mistakes::test_hint;
 pub(super) use self::mistakes::{check_index, check_ordering};
-use crate::proto::v1::field_test::Test;
-use crate::proto::v1::{FieldTest, MembershipTest};
 
 /// `--where` of a watch, which cannot test membership.
 #[derive(clap::Args)]

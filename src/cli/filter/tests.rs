@@ -1,12 +1,12 @@
 //! Tests the syntax of field tests, field lists and field expressions.
 
+use kvstore_net::proto::v1::membership_test::Test as Membership;
 use kvstore_storage::fuzzing::seeds::{run_mutations, run_seeds};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::proto::v1::membership_test::Test as Membership;
 
 #[test]
 fn tests_become_pointers_and_json_operands() {

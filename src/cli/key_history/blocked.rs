@@ -1,11 +1,12 @@
 //! Previews the tenants that a new history policy would block.
 
-use crate::cli::confirmation::{Preview, is_outage};
-use crate::cli::error::Result;
-use crate::cli::output::size;
-use crate::net::Client;
-use crate::proto::admin::{BlockedTenant, PredictHistoryRequest, PredictHistoryResponse};
-use crate::proto::v1::{EnableHistoryRequest, ListQuotasRequest};
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{BlockedTenant, PredictHistoryRequest, PredictHistoryResponse};
+use kvstore_net::proto::v1::{EnableHistoryRequest, ListQuotasRequest};
+use kvstore_tools::error::Result;
+use kvstore_tools::output::size;
+
+use crate::confirmation::{Preview, is_outage};
 
 /// The number of tenants that a question names.
 const NAMED_MAX: usize = 10;

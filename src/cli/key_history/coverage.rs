@@ -1,10 +1,9 @@
 //! The options that name a history policy.
 
 use clap::builder::NonEmptyStringValueParser;
-
-use crate::cli::error::Result;
-use crate::net::Client;
-use crate::proto::v1::{CountVersionsRequest, HistoryPolicy, ListHistoryPoliciesRequest};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{CountVersionsRequest, HistoryPolicy, ListHistoryPoliciesRequest};
+use kvstore_tools::error::Result;
 
 /// The keys that a policy covers.
 #[derive(clap::Args)]

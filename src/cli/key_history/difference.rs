@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Content, Output, size, visible};
 use similar::{DiffOp, DiffTag, TextDiff};
 
-use crate::cli::error::Result;
-use crate::cli::history::{DIFF_TIMEOUT, comparable};
-use crate::cli::output::{Content, Output, size, visible};
+use crate::history::{DIFF_TIMEOUT, comparable};
 
 /// Larger values are compared as bytes, because indenting can multiply a document's size.
 const TEXT_BYTES_MAX: usize = 2 << 20;

@@ -1,5 +1,9 @@
 //! `history enable`: creates a policy or changes its limits.
 
+use kvstore_net::proto::v1::{EnableHistoryRequest, HistoryPolicy};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, print_message};
 use serde_json::{Value, json};
 
 use super::coverage::Coverage;
@@ -7,12 +11,8 @@ use super::loss::VersionLoss;
 use super::policies::{state, to_json};
 use super::scope;
 use super::times::period;
-use crate::cli::admin::InspectArgs;
-use crate::cli::confirmation::{ConfirmationArgs, Preview, if_unchanged, print_dry_run};
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, print_message};
-use crate::net::{Client, Failure};
-use crate::proto::v1::{EnableHistoryRequest, HistoryPolicy};
+use crate::admin::InspectArgs;
+use crate::confirmation::{ConfirmationArgs, Preview, if_unchanged, print_dry_run};
 
 const HELP: &str = "Examples:
   kvstore history enable --prefix config/ --versions 20 --keep 90d
@@ -33,7 +33,7 @@ struct Effect {
 /// `kvstore history enable`.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
-pub(in crate::cli) struct Enable {
+pub(crate) struct Enable {
     #[command(flatten)]
     coverage: Coverage,
     /// The character that ends a segment of the pattern [default: /]
@@ -43,7 +43,7 @@ pub(in crate::cli) struct Enable {
     #[arg(long, value_name = "NUMBER")]
     versions: Option<u32>,
     /// How long to keep a replaced or deleted version, such as 12h or 90d [default: unchanged, or 90d]
-    #[arg(long, value_name = "TIME", value_parser = crate::cli::args::period)]
+    #[arg(long, value_name = "TIME", value_parser = kvstore_tools::args::period)]
     keep: Option<u32>,
     /// Do not wait until the current values are recorded; `kvstore history list` shows the state
     #[arg(long, conflicts_with = "dry_run")]

@@ -1,11 +1,11 @@
 //! Previews how many past versions a command would delete.
 
+use kvstore_net::Client;
+use kvstore_net::proto::v1::CountVersionsRequest;
+use kvstore_tools::error::Result;
 use serde_json::{Value, json};
 
-use crate::cli::confirmation::{Preview, is_outage};
-use crate::cli::error::Result;
-use crate::net::Client;
-use crate::proto::v1::CountVersionsRequest;
+use crate::confirmation::{Preview, is_outage};
 
 #[derive(Default)]
 struct VersionCounts {

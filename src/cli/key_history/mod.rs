@@ -14,13 +14,14 @@ mod show;
 mod times;
 mod versions;
 
+use kvstore_tools::error::Result;
+use kvstore_tools::output::Output;
+
 pub(super) use self::past::{PAST_PAGE_KEYS_MAX, item_at, page_at};
 pub(super) use self::rollback::Rollback;
 pub(super) use self::times::{period, point_in_time};
 pub(super) use self::versions::past_item;
 use super::admin::InspectArgs;
-use super::error::Result;
-use super::output::Output;
 
 /// `kvstore history`.
 #[derive(clap::Subcommand)]

@@ -1,17 +1,18 @@
 //! `--at`: reads keys as they were at a past time.
 
+use kvstore_backup::points::format_time;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{RangeRequest, ReadAtRequest};
+use kvstore_tools::error::Result;
+use kvstore_tools::output::Item;
+
 use super::versions::{not_found, select_part, with_last_lifetime};
-use crate::backup::points::format_time;
-use crate::cli::error::Result;
-use crate::cli::output::Item;
-use crate::net::Client;
-use crate::proto::v1::{RangeRequest, ReadAtRequest};
 
 /// The highest limit that a node accepts.
-pub(in crate::cli) const PAST_PAGE_KEYS_MAX: u32 = 1_000;
+pub(crate) const PAST_PAGE_KEYS_MAX: u32 = 1_000;
 
 /// Returns the value that a key had at a time, or its part at `pointer`.
-pub(in crate::cli) async fn item_at(
+pub(crate) async fn item_at(
     client: &Client,
     key: &str,
     time_ms: u64,
@@ -29,7 +30,7 @@ pub(in crate::cli) async fn item_at(
 
 /// Returns the next keys that `range` had at a time, and the token of the following page. The keys
 /// are empty only at the end.
-pub(in crate::cli) async fn page_at(
+pub(crate) async fn page_at(
     client: &Client,
     range: &RangeRequest,
     time_ms: u64,

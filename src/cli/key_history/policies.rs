@@ -1,17 +1,17 @@
 //! `history list` and `history disable`.
 
+use kvstore_backup::points::format_time;
+use kvstore_net::proto::v1::{DisableHistoryRequest, HistoryPolicy, ListHistoryPoliciesRequest};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Output, size, visible};
 use serde_json::{Value, json};
 
 use super::coverage::Coverage;
 use super::loss::VersionLoss;
 use super::scope;
 use super::times::period;
-use crate::backup::points::format_time;
-use crate::cli::admin::{InspectArgs, row};
-use crate::cli::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, size, visible};
-use crate::proto::v1::{DisableHistoryRequest, HistoryPolicy, ListHistoryPoliciesRequest};
+use crate::admin::{InspectArgs, row};
+use crate::confirmation::{ConfirmationArgs, if_unchanged, print_dry_run};
 
 pub(super) async fn list(common: &InspectArgs, output: &mut Output) -> Result<()> {
     let request = ListHistoryPoliciesRequest::default();
@@ -47,7 +47,7 @@ fn notes(policy: &HistoryPolicy) -> String {
 
 /// `kvstore history disable`.
 #[derive(clap::Args)]
-pub(in crate::cli) struct Disable {
+pub(crate) struct Disable {
     #[command(flatten)]
     coverage: Coverage,
     #[command(flatten)]

@@ -1,15 +1,15 @@
 //! `rollback --prefix`: prints a plan, asks for confirmation, and applies exactly that plan.
 
+use kvstore_backup::points::format_time;
+use kvstore_net::proto::v1::{GetRingRequest, PlanRollbackRequest, RollbackStep};
+use kvstore_net::{Client, RollbackPlan};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Content, Item, Output, count, print_message, visible};
 use serde_json::{Value, json};
 
 use super::times::lifetime;
 use super::{Rollback, difference, scope, versions};
-use crate::backup::points::format_time;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Content, Item, Output, count, print_message, visible};
-use crate::net::{Client, RollbackPlan};
-use crate::proto::v1::{GetRingRequest, PlanRollbackRequest, RollbackStep};
-use crate::util::time::{Clock as _, SystemClock};
 
 /// The number of steps that are printed with their differences.
 const DIFFERENCES_MAX: usize = 20;

@@ -1,18 +1,18 @@
 //! `history purge`: deletes the past versions of a key or a prefix.
 
 use clap::ArgGroup;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{CountVersionsRequest, ListVersionsRequest, PurgeHistoryRequest};
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Output, count};
 use serde_json::json;
 use tonic::Code;
 
 use super::loss::VersionLoss;
 use super::versions::not_found;
-use crate::cli::admin::InspectArgs;
-use crate::cli::confirmation::{ConfirmationArgs, Preview, print_dry_run};
-use crate::cli::error::Result;
-use crate::cli::output::{Output, count};
-use crate::cli::shell::prefix_option;
-use crate::net::Client;
-use crate::proto::v1::{CountVersionsRequest, ListVersionsRequest, PurgeHistoryRequest};
+use crate::admin::InspectArgs;
+use crate::confirmation::{ConfirmationArgs, Preview, print_dry_run};
+use crate::shell::prefix_option;
 
 const HELP: &str = "Examples:
   kvstore history purge config/db
@@ -27,7 +27,7 @@ const DELIMITERS: [char; 2] = ['/', ':'];
 /// `kvstore history purge`.
 #[derive(clap::Args)]
 #[command(after_help = HELP, group(ArgGroup::new("keys").required(true)))]
-pub(in crate::cli) struct Purge {
+pub(crate) struct Purge {
     /// The key
     #[arg(group = "keys")]
     key: Option<String>,

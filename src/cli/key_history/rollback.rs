@@ -1,17 +1,17 @@
 //! `rollback`: its options, and the rollback of one key.
 
 use clap::ArgGroup;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{GetRequest, RollbackRequest, RollbackStep};
+use kvstore_tools::args::{CommentArgs, seconds};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Item, Output};
 use serde_json::json;
 
 use super::times::{period, point_in_time};
 use super::{difference, prefix_rollback, versions};
-use crate::cli::admin::InspectArgs;
-use crate::cli::args::{CommentArgs, seconds};
-use crate::cli::confirmation::ConfirmationArgs;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Item, Output};
-use crate::net::Client;
-use crate::proto::v1::{GetRequest, RollbackRequest, RollbackStep};
+use crate::admin::InspectArgs;
+use crate::confirmation::ConfirmationArgs;
 
 const HELP: &str = "Examples:
   kvstore rollback config/app --to 41
@@ -23,11 +23,11 @@ has read it. The TTL that a restored value had last starts again.
 A prefix rollback also deletes the keys that were created after that time, and skips leased keys.
 A large one takes several transactions; repeat it with the same time if it is interrupted.";
 
-/// `kvstore rollback`. [`crate::cli::usage`] rejects the options of the form that is not used.
+/// `kvstore rollback`. [`crate::usage`] rejects the options of the form that is not used.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 #[command(group(ArgGroup::new("keys").required(true)), group(ArgGroup::new("target").required(true)))]
-pub(in crate::cli) struct Rollback {
+pub(crate) struct Rollback {
     /// The key, which may be deleted
     #[arg(group = "keys")]
     key: Option<String>,
@@ -62,7 +62,7 @@ pub(in crate::cli) struct Rollback {
 }
 
 impl Rollback {
-    pub(in crate::cli) async fn run(self, output: &mut Output) -> Result<()> {
+    pub(crate) async fn run(self, output: &mut Output) -> Result<()> {
         if let Some(key) = &self.key {
             return self.roll_back_key(key, self.to.expect("a key requires --to"), output).await;
         }

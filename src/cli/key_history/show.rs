@@ -3,16 +3,16 @@
 
 use std::cmp::Reverse;
 
+use kvstore_backup::points::format_time;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{HistoryOperation, KeyVersion, ListVersionsRequest};
+use kvstore_tools::error::Result;
+use kvstore_tools::output::{Item, Output, count, print_message, visible};
 use serde_json::json;
 
 use super::times::{lifetime, period, since};
 use super::{difference, versions};
-use crate::backup::points::format_time;
-use crate::cli::admin::InspectArgs;
-use crate::cli::error::Result;
-use crate::cli::output::{Item, Output, count, print_message, visible};
-use crate::net::Client;
-use crate::proto::v1::{HistoryOperation, KeyVersion, ListVersionsRequest};
+use crate::admin::InspectArgs;
 
 const HELP: &str = "Examples:
   kvstore history show config/app
@@ -28,7 +28,7 @@ const PAGE_VERSIONS_MAX: u32 = 1_000;
 /// `kvstore history show`.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
-pub(in crate::cli) struct Show {
+pub(crate) struct Show {
     /// The key
     #[arg(required_unless_present_any = ["prefix", "deleted", "since"], conflicts_with = "prefix")]
     key: Option<String>,

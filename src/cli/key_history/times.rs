@@ -1,14 +1,15 @@
 //! The times and periods of the history commands.
 
-use crate::backup::points::RestoreTime;
-use crate::cli::args::ttl;
-use crate::cli::backup::points::restore_time;
-use crate::util::time::{Clock as _, SystemClock};
+use kvstore_backup::points::RestoreTime;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::args::ttl;
+
+use crate::backup::points::restore_time;
 
 const EXPECTED: &str = "a time with a zone, such as 2026-12-28T09:41:00Z, or '5m ago'";
 
 /// Parses a time like `backup restore --at`, and returns milliseconds since 1970.
-pub(in crate::cli) fn point_in_time(text: &str) -> Result<u64, String> {
+pub(crate) fn point_in_time(text: &str) -> Result<u64, String> {
     match restore_time(text) {
         Ok(RestoreTime::At(time_ms)) => Ok(time_ms),
         Ok(RestoreTime::Latest) | Err(_) => Err(format!("expected {EXPECTED}")),
@@ -25,7 +26,7 @@ pub(super) fn since(text: &str) -> Result<u64, String> {
 }
 
 /// Formats a period exactly, in a form that `--keep` and `--ttl` accept.
-pub(in crate::cli) fn period(seconds: u32) -> String {
+pub(crate) fn period(seconds: u32) -> String {
     let mut units = [("d", 86_400), ("h", 3_600), ("m", 60)].into_iter();
     let (name, unit) = units.find(|(_, unit)| seconds.is_multiple_of(*unit)).unwrap_or(("s", 1));
     format!("{}{name}", seconds / unit)

@@ -1,11 +1,10 @@
 //! Reads single versions.
 
 use kvstore_json::{Pointer, select};
-
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Content, Item};
-use crate::net::Client;
-use crate::proto::v1::{GetVersionRequest, KeyVersion};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{GetVersionRequest, KeyVersion};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::{Content, Item};
 
 /// Returns a version if the history has it. A removal has no content.
 pub(super) async fn find(client: &Client, key: &str, version: u64) -> Result<Option<KeyVersion>> {
@@ -33,7 +32,7 @@ pub(super) fn with_last_lifetime(version: KeyVersion) -> Item {
 }
 
 /// Returns the value of a version, or its part at `pointer`.
-pub(in crate::cli) async fn past_item(
+pub(crate) async fn past_item(
     client: &Client,
     key: &str,
     version: u64,

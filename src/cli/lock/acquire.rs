@@ -3,14 +3,14 @@
 use std::future::pending;
 use std::sync::Once;
 
+use kvstore_net::proto::v1::{GetRequest, Item};
+use kvstore_net::{self as net, Client};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::print_message;
 use tokio::time::sleep;
 
 use super::Lock;
 use super::signals::{Signals, interrupted};
-use crate::cli::error::{Error, Result};
-use crate::cli::output::print_message;
-use crate::net::{self, Client};
-use crate::proto::v1::{GetRequest, Item};
 
 /// Exit code if `--wait` runs out.
 const NOT_ACQUIRED: u8 = 124;

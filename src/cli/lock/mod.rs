@@ -20,6 +20,10 @@ use std::time::Duration;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use kvstore_net::{self as net, Failure};
+use kvstore_tools::args::{Connection, duration, ttl};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::print_message;
 use rustix::process::{Pid, kill_process};
 use serde::de::IgnoredAny;
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,10 +31,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::signals::Signals;
 pub(super) use self::supervisor::Supervisor;
-use super::args::{Connection, duration, ttl};
-use super::error::{Error, Result};
-use super::output::print_message;
-use crate::net::{self, Failure};
 
 /// Exit code if the command could not be protected to its end.
 const LOST: u8 = 125;

@@ -4,11 +4,11 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
+use kvstore_tools::error::Error;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{self, SignalKind};
 
 use super::procfs;
-use crate::cli::error::Error;
 
 const FORWARDED: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];

@@ -10,6 +10,8 @@ use std::pin::pin;
 use std::process::Command;
 use std::time::Duration;
 
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::print_message;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -17,8 +19,6 @@ use tokio::time::{sleep, timeout};
 
 use super::signals::{Signals, forward, is_termination};
 use super::{LOST, cannot_supervise, exit_with, procfs, script};
-use crate::cli::error::{Error, Result};
-use crate::cli::output::print_message;
 
 /// Makes the supervisor stop the command. The kernel also sends it when `kvstore lock` dies.
 pub(super) const STOP: Signal = Signal::ALARM;
@@ -31,7 +31,7 @@ const LISTED_MAX: usize = 10;
 
 /// The hidden command `kvstore supervise`.
 #[derive(clap::Args)]
-pub(in crate::cli) struct Supervisor {
+pub(crate) struct Supervisor {
     /// Process id of `kvstore lock`
     parent: u32,
     /// Milliseconds between SIGTERM and SIGKILL
@@ -55,7 +55,7 @@ impl Supervisor {
         process
     }
 
-    pub(in crate::cli) async fn run(self) -> Result<()> {
+    pub(crate) async fn run(self) -> Result<()> {
         let mut signals = Signals::install().map_err(cannot_supervise)?;
         let mut stop = signal(SignalKind::from_raw(STOP.as_raw())).map_err(cannot_supervise)?;
         let exits = signal(SignalKind::child()).map_err(cannot_supervise)?;

@@ -1,13 +1,15 @@
 //! Finds the tenants that a new limit would stop, because their existing data has reached it.
 
+use kvstore_core::cluster::KeyPattern;
+use kvstore_net::proto::v1::{
+    GetUsageRequest, ListQuotasRequest, ListTenantsRequest, SetQuotaRequest,
+};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::notation::Notation;
+use kvstore_tools::output::{count, size};
 use serde_json::{Value, json};
 
-use crate::cli::confirmation::Preview;
-use crate::cli::notation::Notation;
-use crate::cli::output::{count, size};
-use crate::cluster::KeyPattern;
-use crate::net::{Client, Failure};
-use crate::proto::v1::{GetUsageRequest, ListQuotasRequest, ListTenantsRequest, SetQuotaRequest};
+use crate::confirmation::Preview;
 
 /// The highest limit of `GetUsage` and `ListTenants`.
 const PAGE_ITEMS_MAX: u32 = 10_000;

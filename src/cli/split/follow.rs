@@ -7,16 +7,16 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use kvstore_api::SPLITTING;
+use kvstore_net::proto::admin::{ListShardsRequest, Resharding, SplitClusterRequest};
+use kvstore_net::{Client, Failure};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::visible;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use crate::api::SPLITTING;
-use crate::cli::admin::cluster_health;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::visible;
-use crate::cli::shard_count::describe_progress;
-use crate::net::{Client, Failure};
-use crate::proto::admin::{ListShardsRequest, Resharding, SplitClusterRequest};
+use crate::admin::cluster_health;
+use crate::shard_count::describe_progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

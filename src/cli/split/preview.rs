@@ -1,11 +1,11 @@
 //! Shows what a resharding would change: its effects, the shard sizes and the disk needs.
 
+use kvstore_core::cluster::ShardLayout;
+use kvstore_net::proto::admin::{PredictSplitResponse, SplitDiskSpace};
+use kvstore_tools::output::size;
 use serde_json::{Value, json};
 
-use crate::cli::admin::mark_estimate;
-use crate::cli::output::size;
-use crate::cluster::ShardLayout;
-use crate::proto::admin::{PredictSplitResponse, SplitDiskSpace};
+use crate::admin::mark_estimate;
 
 /// Returns the value of the field `prediction`.
 pub(super) fn to_json(prediction: &PredictSplitResponse) -> Value {

@@ -1,14 +1,15 @@
 //! The options of `txn` that describe conditions and operations.
 
-use crate::cli::args::{lease_id, ttl};
-use crate::cli::filter::{field, field_test};
-use crate::proto::v1::condition::Test;
-use crate::proto::v1::operation::Kind;
-use crate::proto::v1::patch_operation::Patch;
-use crate::proto::v1::{
+use kvstore_net::proto::v1::condition::Test;
+use kvstore_net::proto::v1::operation::Kind;
+use kvstore_net::proto::v1::patch_operation::Patch;
+use kvstore_net::proto::v1::{
     AddOperation, Condition, DeleteOperation, FieldTest, GetOperation, Operation, PatchOperation,
     PutOperation, TouchOperation, TxnRequest, put_operation,
 };
+use kvstore_tools::args::{lease_id, ttl};
+
+use crate::filter::{field, field_test};
 
 #[derive(clap::Args)]
 #[group(id = "changes", multiple = true)]

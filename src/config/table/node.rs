@@ -1,7 +1,8 @@
 //! Keys for the HTTP port, logging, and the memory and identity of a node.
 
+use kvstore_core::cluster::{Weight, is_name};
+
 use super::{TB, is_non_empty, key, narrow, word};
-use crate::cluster::{Weight, is_name};
 use crate::keys::{Key, Kind};
 use crate::memory::Memory;
 use crate::settings::LogFormat;

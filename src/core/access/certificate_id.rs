@@ -12,10 +12,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use jiff::civil::Date;
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-
-use crate::util::time::Timestamp;
 
 /// How long after its expiry date a node with a slow clock may still accept a certificate.
 const CLOCK_MARGIN: Duration = Duration::from_hours(24);

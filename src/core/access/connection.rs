@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use kvstore_storage::util::time::Timestamp;
 
 use super::{Caller, CertificateId, Origin};
-use crate::util::time::Timestamp;
 
 /// A client connection.
 #[derive(Debug)]

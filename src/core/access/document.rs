@@ -28,6 +28,7 @@ mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::certificates::{COMMENT_BYTES_MAX, CertificateRules, Exemption, Revocation};
@@ -40,7 +41,6 @@ use super::lookup::OTHERS;
 use super::rights::{Keys, Rights};
 use crate::cluster::TransitionError;
 use crate::types::KEY_BYTES_MAX;
-use crate::util::time::Timestamp;
 
 /// The built-in role with all permissions, and the name of the user that has it in a new cluster.
 pub const ADMIN: &str = "admin";

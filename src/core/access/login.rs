@@ -10,10 +10,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, Mac as _};
+use kvstore_storage::util::time::Timestamp;
 use sha2::Sha256;
 
 use super::{Password, Secrets};
-use crate::util::time::Timestamp;
 
 /// The prefix of every login token.
 pub(super) const PREFIX: &str = "kvp_";

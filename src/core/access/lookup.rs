@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use kvstore_storage::util::time::Timestamp;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::rejections::users_not_loaded;
@@ -30,7 +31,6 @@ use super::origin::{CertifiedOrigins, Origin};
 use super::rights::Rights;
 use super::{Caller, CertificateRules, USER_URI_PREFIX, causes};
 use crate::error::{Error, Reason, Result};
-use crate::util::time::Timestamp;
 
 /// Maximum number of users with their own call counter. Further users are counted under [`OTHERS`].
 const COUNTED_MAX: usize = 256;

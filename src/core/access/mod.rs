@@ -44,16 +44,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::time::Timestamp;
+
 pub use self::certificate_id::CertificateId;
 pub use self::connection::{Certificate, Connection, LastToken};
 pub use self::credential::{PROOF, Secrets, TOKEN, TokenHash, hash_of_key, make_proof, make_token};
-pub use self::document::principal_name;
 pub use self::document::{
-    ADMIN, ANONYMOUS, ChangeRecord, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
-    Token, User, UserChange, is_built_in,
+    ADMIN, ANONYMOUS, COMMENT_BYTES_MAX, CertificateRules, ChangeRecord, DOCUMENT_BYTES_MAX,
+    Document, Exemption, OBSERVER, OPERATOR, Password, READER, Revocation, Role, Token, User,
+    UserChange, check_password_hash, is_built_in, principal_name,
 };
-pub use self::document::{COMMENT_BYTES_MAX, CertificateRules, Exemption, Revocation};
-pub use self::document::{Password, check_password_hash};
 pub use self::freshness::Freshness;
 pub use self::jwt::{Issuer, IssuerKeys};
 pub use self::limits::CallPermit;
@@ -62,9 +63,7 @@ use self::lookup::AuthenticatedCaller;
 pub use self::origin::Origin;
 pub use self::rights::{Keys, Rights};
 use crate::error::{Error, Reason, Result};
-use crate::storage::KeyRange;
 use crate::types::{Key, Value};
-use crate::util::time::Timestamp;
 
 /// A certificate name of the form `URI:kvstore:user:NAME` authenticates the user `NAME`.
 const USER_URI_PREFIX: &str = "URI:kvstore:user:";

@@ -5,7 +5,7 @@
 //! * Intervals are sorted, non-empty and separated by gaps, because adjacent intervals are merged.
 //! * A range is therefore covered if and only if a single interval covers it.
 
-use crate::storage::KeyRange;
+use kvstore_storage::engine::KeyRange;
 
 /// A set of keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -9,10 +9,9 @@
 //! that of the next. That mapping is monotonic, so the changes up to any millisecond are a prefix of
 //! the HLC's order. Epoch 0 has the versions of cluster version 6, which were dated on arrival.
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 /// The milliseconds of a history time have this many bits, which last until the year 2527.
 const MILLIS_BITS: u32 = 44;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvstore_json::{Collation, Field, Pointer};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::limits::IndexLimit;
 use super::{Capability, KeyGroups, KeyPattern};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum number of indexes in a cluster.
 pub const INDEXES_MAX: usize = 64;

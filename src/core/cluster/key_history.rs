@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::history_time::TimeRecords;
 use super::{KeyPattern, KeyScope};
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 /// Maximum number of history policies in a cluster.
 pub const HISTORY_POLICIES_MAX: usize = 64;
@@ -271,9 +271,10 @@ impl HistoryCatalog {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::util::time::Timestamp;
+
     use super::*;
     use crate::cluster::history_time::PurgeRecord;
-    use crate::util::time::Timestamp;
 
     fn catalog(prefixes: &[&str]) -> HistoryCatalog {
         let policies = (1..).zip(prefixes).map(|(id, prefix)| HistoryPolicy {

@@ -6,11 +6,11 @@ mod tests;
 
 use std::fmt;
 
+use kvstore_storage::util::coding::{Cursor, put_slice};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::overlap::{Matcher, Overlap, find_overlap};
 use super::KeyGroups;
-use crate::util::coding::{Cursor, put_slice};
 
 const WILDCARD: u8 = b'*';
 const PATTERN_BYTES_MAX: usize = 1024;

@@ -42,14 +42,14 @@ mod state;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use kvstore_storage::util::coding::put_slice;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
 pub use self::features::{Capability, Release, VersionGate};
-pub use self::indexes::IndexLimit;
 pub use self::indexes::{
-    INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition,
+    INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition, IndexLimit,
 };
 pub use self::key_groups::{KeyGroups, placement_hash};
 pub use self::key_history::{HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy, PendingLimits};
@@ -60,18 +60,13 @@ pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::quotas::{QUOTAS_MAX, Quota, QuotaCatalog, TENANTS_PER_KEY_MAX};
 pub use self::ring::{key_hash, slice_of};
-pub use self::state::HistoryLimits;
 pub use self::state::{
-    BackupJob, BackupJobs, CheckOutcome, ContinuousBackup, FailedBackup, SplitPostponement,
-    SplitPreference, SplitRequest,
+    BackupJob, BackupJobs, BackupPlan, ChangePosition, CheckOutcome, ClusterState, CompletedBackup,
+    ContinuousBackup, FailedBackup, HistoryLimits, JoiningNode, NODES_MAX, NodeLifecycle,
+    NodeRecord, ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard,
+    SplitPostponement, SplitPreference, SplitRequest, SwitchRecord, TransitionError, UnsplitShard,
+    automatic_factor, check_zone_diversity, needs_renewal,
 };
-pub use self::state::{
-    BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
-    ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
-    UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
-};
-pub use self::state::{ChangePosition, SwitchRecord};
-use crate::util::coding::put_slice;
 
 /// Longest name of a node or a zone.
 pub const NAME_BYTES_MAX: usize = 64;

@@ -1,10 +1,10 @@
 //! Quotas and their catalog. A quota limits the bytes and keys of each of its *tenants*, and a tenant
 //! is the set of keys with one prefix.
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use serde::{Deserialize, Serialize};
 
 use super::{KeyPattern, KeyScope};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum number of quotas in a cluster.
 pub const QUOTAS_MAX: usize = 256;

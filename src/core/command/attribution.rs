@@ -10,11 +10,11 @@
 use std::fmt;
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 
 use super::fields::read_text;
 use crate::types::Version;
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 /// Maximum size of a write's comment. The API enforces it.
 pub const COMMENT_BYTES_MAX: usize = 256;

@@ -1,8 +1,9 @@
 //! The result of a two-phase commit step, with the details that [`TxnStepResult`] cannot hold because
 //! it is a released type.
 
+use kvstore_storage::util::time::Timestamp;
+
 use super::{Outcome, QuotaFindings, TxnStepResult};
-use crate::util::time::Timestamp;
 
 /// The result of a two-phase commit step.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -55,6 +55,8 @@ mod tests;
 use std::fmt;
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 
 pub use self::outcomes::{decode_outcomes, encode_outcomes};
 use super::etcd::EtcdCommand;
@@ -64,8 +66,6 @@ use super::{
     LeaseCommand, QuotaCommand, QuotaFindings, Split, TtlSeconds, Txn, TxnStep,
 };
 use crate::types::{Key, RequestId, Value, Version};
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 const VERSION: u8 = 1;
 const VERSION_WITH_RULES_4: u8 = 2;

@@ -1,9 +1,9 @@
 //! Field encodings that commands and peer messages share. Readers return `None` for malformed input.
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_slice};
 
 use crate::types::{Key, Value};
-use crate::util::coding::{Cursor, put_slice};
 
 /// Maximum number of items to allocate before they are decoded.
 const PREALLOCATED_MAX: usize = 16;

@@ -10,11 +10,12 @@
 
 use std::sync::Arc;
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+
 use super::fields::{read_bool, read_key, read_many};
 use super::{Change, Command};
 use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::types::Key;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// An upper bound on the typical size of an encoded definition, for queue limits.
 const DEFINITION_BYTES: usize = 2 << 10;

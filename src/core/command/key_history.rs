@@ -10,13 +10,14 @@
 //!
 //! Numbers are varints.
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
+
 use super::encoding::put_keys;
 use super::fields::{read_bool, read_key, read_many};
 use super::{Change, Command};
 use crate::cluster::HistoryCatalog;
 use crate::types::Key;
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 const SET_CATALOG: u8 = 1;
 const RECONCILE: u8 = 2;

@@ -22,12 +22,13 @@
 //! Numbers are varints, and a list starts with its length. A user is `0` for any, or `1` and a name
 //! (slice). The subtags `7` and `8` are taken (`encoding.rs`).
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
+
 use super::TtlSeconds;
 use super::fields::read_bool;
 use super::lease_scope::principal;
 use crate::types::LeaseId;
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 /// The low bits of an id, which are always random. The 16 bits above them select the home.
 const RANDOM_BITS: u32 = 47;

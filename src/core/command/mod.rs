@@ -21,20 +21,21 @@ mod txn_encoding;
 mod txn_step;
 mod txn_update;
 
+use kvstore_storage::util::time::Timestamp;
+
 pub use self::attribution::{Attribution, AttributionFields, COMMENT_BYTES_MAX};
 pub use self::change_log::ChangeLogUpdate;
 pub use self::detailed_step::DetailedStep;
-pub use self::encoding::EntryRules;
 pub use self::encoding::{
-    DecodeError, Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
-    encode_proposal_with,
+    DecodeError, EntryRules, Proposal, decode_outcomes, decode_proposal, encode_outcomes,
+    encode_proposal, encode_proposal_with,
 };
+use self::etcd::{EtcdCommand, EtcdOutcome};
 pub use self::index::{Backfill, IndexCommand};
 pub use self::key_history::KeyHistoryCommand;
-pub use self::lease::MIGRATED_OWNER;
 pub use self::lease::{
-    LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
-    lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
+    LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, MIGRATED_OWNER,
+    Postponement, lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
 };
 pub use self::lease_scope::LeaseScope;
 pub use self::quota_violation::{
@@ -47,14 +48,10 @@ pub use self::txn::{
 };
 pub use self::txn_step::{
     Commit, CommitDecision, ParticipantResults, Prepare, PrepareNumber, PrepareNumbers,
-    PreparedResult, TxnId, TxnStep, TxnStepResult,
+    PreparedResult, TxnId, TxnStep, TxnStepResult, put_votes, read_votes,
 };
-pub use self::txn_step::{put_votes, read_votes};
 pub use self::txn_update::Update;
-
-use self::etcd::{EtcdCommand, EtcdOutcome};
 use crate::types::{Key, RequestId, Value, Version};
-use crate::util::time::Timestamp;
 
 /// Seconds until a key expires, at least 1.
 pub type TtlSeconds = std::num::NonZeroU32;

@@ -7,9 +7,10 @@
 //!
 //! Both bits 1 need cluster version 7.
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+
 use super::Outcome;
 use super::fields::{read_many, read_text};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const IS_KEY_LIMIT: u8 = 1;
 const HAS_HISTORY: u8 = 2;

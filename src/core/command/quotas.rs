@@ -8,12 +8,13 @@
 //!
 //! Numbers are varints.
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+
 use super::encoding::put_keys;
 use super::fields::{read_bool, read_key, read_many, read_text};
 use super::{Change, Command};
 use crate::cluster::QuotaCatalog;
 use crate::types::{KEY_BYTES_MAX, Key};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const SET_CATALOG: u8 = 1;
 const MARK: u8 = 2;

@@ -12,6 +12,7 @@
 
 use bytes::Bytes;
 use kvstore_json::{Cause, FieldTest, PatchError, Pointer, Test};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::fields::{put_value, read_key, read_many, read_text, read_value, value};
 use super::{
@@ -19,7 +20,6 @@ use super::{
     TxnOutcome, Update,
 };
 use crate::types::{LeaseId, Version};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// What a transaction is encoded for.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -28,12 +28,12 @@
 //! | result | tag (1): `1` prepared, prepare number (varint), failed conditions, both branches; `2` answered, committed (1), outcome; `3` late, clock (8); `4` over; `5` settled, decision (1), prepare numbers; `6` done |
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+use kvstore_storage::util::time::Timestamp;
 
 use super::fields::read_many;
 use super::txn::{OperationError, OperationResult, Txn, TxnOutcome};
 use crate::types::ShardId;
-use crate::util::coding::{Cursor, put_varint};
-use crate::util::time::Timestamp;
 
 /// A random id that identifies one attempt of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

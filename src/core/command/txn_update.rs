@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_json::{Patch, Pointer};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::fields::{put_value, read_text, read_value};
 use super::txn_encoding::Purpose;
 use super::{LeaseRef, TtlSeconds};
 use crate::types::Value;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const TOUCH: u8 = 1;
 const REPLACE: u8 = 2;

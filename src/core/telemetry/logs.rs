@@ -12,9 +12,8 @@ mod with_id;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
@@ -61,22 +60,22 @@ const AUDIT: &str = "audit";
 const RAFT_LOGGER: &str = "kvstore::raft";
 
 /// Targets that inherit the level of [`RAFT_LOGGER`], unless they have their own level.
-const WITH_RAFT: [&str; 2] = ["kvstore_internal_db::node", "kvstore_internal_peers"];
+const WITH_RAFT: [&str; 2] = ["kvstore_db::node", "kvstore_net::peers"];
 
 /// The `tracing` target of each logger `kvstore.NAME`. Users' logger names stay the same when a module
 /// moves to another crate.
 const LOGGERS: [(&str, &str); 11] = [
-    ("api", "kvstore_internal_api"),
-    ("backup", "kvstore_internal_backup"),
-    ("cli", "kvstore_internal_cli"),
-    ("node", "kvstore_internal_db::node"),
-    ("peers", "kvstore_internal_peers"),
-    ("raft", "kvstore_internal_db::raft"),
-    ("router", "kvstore_internal_db::router"),
-    ("server", "kvstore_internal_server::server"),
-    ("shard", "kvstore_internal_db::shard"),
-    ("state_machine", "kvstore_internal_db::state_machine"),
-    ("telemetry", "kvstore_internal_core::telemetry"),
+    ("api", "kvstore_api"),
+    ("backup", "kvstore_backup"),
+    ("cli", "kvstore_cli"),
+    ("node", "kvstore_db::node"),
+    ("peers", "kvstore_net::peers"),
+    ("raft", "kvstore_db::raft"),
+    ("router", "kvstore_db::router"),
+    ("server", "kvstore_server"),
+    ("shard", "kvstore_db::shard"),
+    ("state_machine", "kvstore_db::state_machine"),
+    ("telemetry", "crate::telemetry"),
 ];
 
 /// Logging options: levels, format and destinations.
@@ -286,8 +285,8 @@ mod tests {
         let output = Output::default();
         let (dispatch, guard) = build(options, output.clone()).expect("the log starts");
         tracing::dispatcher::with_default(&dispatch, || {
-            tracing::info!(target: "kvstore_internal_db::raft", shard = 3, "elected");
-            tracing::warn!(target: "kvstore_internal_api", "slow");
+            tracing::info!(target: "kvstore_db::raft", shard = 3, "elected");
+            tracing::warn!(target: "kvstore_api", "slow");
             tracing::info!(target: "h2::codec", "chatter");
         });
         // The dispatcher and the guard both hold the log queue, so drop both to flush it.
@@ -315,7 +314,7 @@ mod tests {
             ("kvstore::api".to_owned(), LevelFilter::ERROR),
         ];
         let text = logged(&LogOptions { levels, ..options() });
-        assert!(text.contains("INFO kvstore_internal_db::raft: elected shard=3"), "{text}");
+        assert!(text.contains("INFO kvstore_db::raft: elected shard=3"), "{text}");
         assert_eq!(text.lines().count(), 1, "{text}");
     }
 
@@ -327,8 +326,8 @@ mod tests {
             let options = LogOptions { levels: levels.collect(), ..options() };
             let (dispatch, guard) = build(&options, output.clone()).expect("the log starts");
             tracing::dispatcher::with_default(&dispatch, || {
-                tracing::debug!(target: "kvstore_internal_db::node::meta", "a node");
-                tracing::debug!(target: "kvstore_internal_peers::link", "a peer");
+                tracing::debug!(target: "kvstore_db::node::meta", "a node");
+                tracing::debug!(target: "kvstore_net::peers::link", "a peer");
             });
             drop((dispatch, guard));
             output.0.lock().split(|byte| *byte == b'\n').count() - 1
@@ -370,7 +369,7 @@ mod tests {
         assert_eq!(lines.len(), 3);
         let first = lines.first().expect("three lines");
         assert_eq!((&first["message"], &first["shard"]), (&"elected".into(), &3.into()));
-        assert_eq!(first["target"], "kvstore_internal_db::raft");
+        assert_eq!(first["target"], "kvstore_db::raft");
     }
 
     #[test]
@@ -407,7 +406,7 @@ mod tests {
             let (dispatch, guard) = build(&options, output.clone()).expect("the log starts");
             tracing::dispatcher::with_default(&dispatch, || {
                 tracing::info!(target: "audit", user = "ada", "refused");
-                tracing::info!(target: "kvstore_internal_api", "something else");
+                tracing::info!(target: "kvstore_api", "something else");
             });
             drop((dispatch, guard));
             output.0.lock().split(|byte| *byte == b'\n').count() - 1

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use kvstore_storage::util::fs::Space;
+
 use super::Alarm;
 use super::metrics::Metrics;
 use crate::operations::{OperationClass, Rpc};
-use crate::util::fs::Space;
 
 /// The quantile of [`RecentRates::p99`].
 const P99: f64 = 0.99;

@@ -7,11 +7,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use parking_lot::Mutex;
 
 use super::stages::Stages;
 use crate::operations::Rpc;
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of retained calls.
 const KEPT_MAX: usize = 64;

@@ -10,11 +10,11 @@
 
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Result};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Account, Charge, RESERVATION_FRACTION, RETRY_AFTER, Share, Waiting};
-use crate::error::{Error, Result};
 
 /// Maximum number of waiting large reads of one client.
 pub(super) const QUEUED_MAX: usize = 1_024;

@@ -1,9 +1,9 @@
 //! Tests of shares, reservations and the release of charges.
 
 use futures::FutureExt as _;
+use kvstore_core::error::Reason;
 
 use super::*;
-use crate::error::Reason;
 
 fn user(budget: &Arc<Budget>, name: &str) -> Arc<Account> {
     budget.account(&ClientId::User(name.into()))

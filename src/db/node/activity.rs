@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kvstore_internal_core::operations::{OperationClass, Rpc};
+use kvstore_core::operations::{OperationClass, Rpc};
+use kvstore_core::telemetry::Metrics;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -11,7 +12,6 @@ use super::Node;
 use crate::raft::ask::AskKind;
 use crate::raft::message::Request;
 use crate::raft::types::GroupId;
-use crate::telemetry::Metrics;
 
 /// A node counts as in use for this long after a request was noticed, so that clients that pause
 /// between their requests are covered too.

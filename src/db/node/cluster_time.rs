@@ -3,9 +3,10 @@
 
 use std::sync::atomic::Ordering;
 
+use kvstore_core::command::{Command, KeyHistoryCommand};
+use kvstore_storage::util::time::Timestamp;
+
 use super::Node;
-use crate::command::{Command, KeyHistoryCommand};
-use crate::util::time::Timestamp;
 
 /// A smaller deviation from the median is ignored, because link delays distort the measurement.
 const DEVIATION_MIN_MS: i64 = 500;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_net::peers::transport::Lane;
 use tokio::time::Instant;
 
 use super::Node;
-use crate::peers::transport::Lane;
 use crate::raft::message::{Envelope, QuiescedFollower, Reply, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};
 

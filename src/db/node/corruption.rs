@@ -31,18 +31,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvstore_core::error::{Cause, Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::{Direction, Environment, KeyRange};
+use kvstore_storage::util::fs::{DAMAGED, FileSystem};
 use tokio::time::Instant;
 
 use super::Node;
 use super::replica_table::ReplicaTable;
-use crate::error::{Cause, Error, Reason, Result};
 use crate::raft::Replica;
 use crate::raft::log::LogStore;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, ReplicaId};
-use crate::storage::{Direction, Environment, KeyRange};
-use crate::types::ShardId;
-use crate::util::fs::{DAMAGED, FileSystem};
 
 /// Advice in error messages on how to recover data that has no other replica.
 pub const RESTORE: &str = "put the file back from a copy and restart the node, or export the readable data with kvstore engine dump (docs/operations.md, Corrupt files)";

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_net::proto::admin::{NodeHealth, PeerLink};
 
 use super::Node;
-use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::node::peer_rpc::{Encoding, PeerRpc};
-use crate::proto::admin::{NodeHealth, PeerLink};
 use crate::raft::ask::AskKind;
 use crate::raft::health::{LinkFault, LinkHealth, LinkState};
 

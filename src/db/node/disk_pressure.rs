@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_net::peers::transport::Lane;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
-use crate::cluster::{Capability, VersionGate as _};
-use crate::peers::transport::Lane;
 use crate::raft::DiskPressure;
 use crate::raft::ask::AskKind;
 use crate::raft::message::{Envelope, Request};

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
+use kvstore_core::types::ShardId;
+use kvstore_net::peers::transport::{Receiver, RequestHandler};
 
 use super::controller::resharding::verification::witness;
 use super::disk_pressure::DISK_FULL_NOTICE;
 use super::space_recovery::SIZE_REQUEST;
 use super::{Node, users};
-use crate::peers::transport::{Receiver, RequestHandler};
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
 use crate::raft::files::{directory_bytes, remove_files};
@@ -21,7 +22,6 @@ use crate::raft::replica::Replica;
 use crate::raft::state::StateLog;
 use crate::raft::types::{NodeName, ReplicaId};
 use crate::raft::{FollowerRead, confirm_followers};
-use crate::types::ShardId;
 
 impl Node {
     /// Validates the envelope and returns the replica that the message addresses.

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::Replicas;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Node;
-use crate::cluster::Replicas;
 use crate::raft::message::Envelope;
 use crate::raft::replica::clock_sync::request_applied_index;
 use crate::raft::types::{GroupId, NodeName, ReplicaId};

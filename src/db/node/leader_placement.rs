@@ -13,16 +13,16 @@ use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::ClusterState;
+use kvstore_core::types::ShardId;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
 use super::leader_transfer::transfer;
-use crate::cluster::ClusterState;
 use crate::raft::Replica;
 use crate::raft::types::{GroupId, NodeName, next_heartbeat, spawn};
-use crate::types::ShardId;
 
 /// Interval between two checks of this node's leaderships.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

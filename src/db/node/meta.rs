@@ -26,21 +26,21 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::access::{Access, Document, Freshness};
+use kvstore_core::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
+use kvstore_core::command::{Change, Command, Outcome};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::types::{Key, RequestId, Value, Version};
+use kvstore_storage::engine::Reader;
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::access::{Access, Document, Freshness};
-use crate::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
-use crate::command::{Change, Command, Outcome};
-use crate::error::{Error, Kind, Reason, Result};
 use crate::node::events::{Event, EventQueue, events_between};
 use crate::node::route::{RouteTable, ShardRoute};
 use crate::raft::replica::Replica;
 use crate::raft::types::random_id;
 use crate::state_machine::record;
-use crate::storage::Reader;
-use crate::types::{Key, RequestId, Value, Version};
 
 /// Timeout for a metadata change, in election timeouts.
 pub const CHANGE_TIMEOUTS: u32 = 8;

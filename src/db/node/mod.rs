@@ -91,6 +91,13 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use futures::future::{BoxFuture, join_all};
+use kvstore_core::access::{Access, Document};
+use kvstore_core::cluster::{ClusterState, HistoryCatalog, KeyGroups, Replicas, VersionGate};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_net::peers::transport::RequestHandler;
+use kvstore_storage::engine::{self, Environment};
+use kvstore_storage::util::fs::FileSystem;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -113,8 +120,7 @@ pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta, quarantined
 use self::events::EventQueue;
 use self::failover::Failover;
 use self::health::LinkMonitor;
-pub use self::inbound::Inbound;
-pub use self::inbound::PeerHandlers;
+pub use self::inbound::{Inbound, PeerHandlers};
 pub use self::meta::{KeyHistoryUse, Meta};
 pub(crate) use self::pause_budget::PauseBudget;
 pub use self::quotas::TenantCounts;
@@ -127,25 +133,17 @@ use self::retired_logs::RetiredLogs;
 pub(crate) use self::route::PerGeneration;
 use self::route::RouteTable;
 pub use self::route::ShardRoute;
-pub use self::saved_clocks::FILE as CLOCKS;
 use self::saved_clocks::SavedClocks;
-pub use self::saved_clocks::{Downtime, count_age_as_downtime};
+pub use self::saved_clocks::{Downtime, FILE as CLOCKS, count_age_as_downtime};
 pub use self::shared_barrier::{Admission, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
-use crate::access::{Access, Document};
-use crate::cluster::{ClusterState, HistoryCatalog, KeyGroups, Replicas, VersionGate};
-use crate::error::{Error, Reason, Result};
-use crate::peers::transport::RequestHandler;
 use crate::raft::blocking::blocking;
 use crate::raft::health::HealthTable;
 use crate::raft::log::LogStore;
 use crate::raft::replica::{Replica, Settings, Status};
 pub use crate::raft::state::is_engine_of;
 use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
-use crate::storage::{self, Environment};
-use crate::types::ShardId;
-use crate::util::fs::FileSystem;
 
 /// The size thresholds for log compaction.
 #[derive(Debug, Clone, Copy)]
@@ -393,7 +391,7 @@ impl Node {
         let replicas = self.replicas.load();
         let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
             // A restart may get past a read error, which can be temporary.
-            None | Some(storage::Error::Io { .. }) => replica.failure(),
+            None | Some(engine::Error::Io { .. }) => replica.failure(),
             // Request a restart, because at startup the node replaces a corrupt replica of the meta
             // group with a new replica from its peers. A replica that still votes first waits for an
             // intact source (`corruption/repair.rs`).

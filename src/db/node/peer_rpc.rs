@@ -7,12 +7,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::NodeName;
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Node;
-use crate::cluster::NodeName;
 use crate::raft::ask::AskKind;
 use crate::raft::delivery::TRANSFER_MAX;
 

@@ -15,17 +15,18 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvstore_core::access::Document;
+use kvstore_core::cluster::{ClusterState, NodeName, ShardGroups, ShardLayout};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::Environment;
+use kvstore_storage::util::fs::FileSystem;
+
 use super::held;
 use super::meta::documents;
 use super::stored_layout::{self, ReplicaProgress};
-use crate::access::Document;
-use crate::cluster::{ClusterState, NodeName, ShardGroups, ShardLayout};
-use crate::error::{Error, Reason, Result};
 use crate::raft::state::{StoredReplica, StoredReplicas};
 use crate::raft::types::GroupId;
-use crate::storage::Environment;
-use crate::types::ShardId;
-use crate::util::fs::FileSystem;
 
 /// The files of a surviving node.
 pub struct SurvivingNode {

@@ -35,12 +35,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvstore_core::types::ShardId;
+use kvstore_storage::util::fs::{FileSystem, inspect_sealed, read_sealed, write_sealed};
 use serde::{Deserialize, Serialize};
 
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{GroupId, ReplicaId};
-use crate::types::ShardId;
-use crate::util::fs::{FileSystem, inspect_sealed, read_sealed, write_sealed};
 
 /// The table's file in the data directory.
 pub const FILE: &str = "replicas.json";
@@ -279,8 +279,9 @@ impl ReplicaTable {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::util::fs::sim::SimFileSystem;
+
     use super::*;
-    use crate::util::fs::sim::SimFileSystem;
 
     fn open(fs: &SimFileSystem) -> io::Result<ReplicaTable> {
         ReplicaTable::open(Arc::new(fs.clone()), "/table".into())
@@ -331,7 +332,8 @@ mod tests {
     fn retired_generations_need_no_tombstones() {
         let fs = world();
         let mut table = open(&fs).expect("table opens");
-        let group = |generation: u32| GroupId(generation * crate::types::GENERATION_STRIDE + 2);
+        let group =
+            |generation: u32| GroupId(generation * kvstore_core::types::GENERATION_STRIDE + 2);
         table.hold(GroupId::META, 1).expect("write succeeds");
         table.hold(group(0), 2).expect("write succeeds");
         table.retire_generations(0, None).expect("write succeeds");
@@ -395,13 +397,15 @@ mod tests {
         let fs = world();
         open(&fs).expect("table opens").hold(GroupId(0), 5).expect("write succeeds");
         let copy = format!("{FILE}.copy");
-        crate::util::fs::replace_file(&fs, "/table".as_ref(), &copy, b"").expect("write succeeds");
+        kvstore_storage::util::fs::replace_file(&fs, "/table".as_ref(), &copy, b"")
+            .expect("write succeeds");
         let path = std::path::Path::new("/table").join(FILE);
-        let whole = crate::util::fs::read_file(&fs, &path, 1 << 20).expect("it was written");
+        let whole =
+            kvstore_storage::util::fs::read_file(&fs, &path, 1 << 20).expect("it was written");
         for position in 0..whole.len() {
             let mut damaged = whole.clone();
             damaged[position] ^= 1;
-            crate::util::fs::replace_file(&fs, "/table".as_ref(), FILE, &damaged)
+            kvstore_storage::util::fs::replace_file(&fs, "/table".as_ref(), FILE, &damaged)
                 .expect("write succeeds");
             let error = open(&fs).map(|_| ()).expect_err("damaged");
             assert!(error.to_string().contains(FILE), "byte {position}: {error}");

@@ -18,19 +18,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kvstore_core::access::Document;
+use kvstore_core::cluster::{ClusterState, Replicas, ShardGroups};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, timeout};
 
 use super::Node;
-use crate::access::Document;
-use crate::cluster::{ClusterState, Replicas, ShardGroups};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::files::remove_files;
 use crate::raft::replica::Replica;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, ReplicaId};
-use crate::types::ShardId;
 
 /// Interval between reconciliation passes while the cluster state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,10 +5,9 @@
 
 use std::cell::Cell;
 
+use kvstore_core::cluster::{KeyGroups, slice_of};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::{KeyGroups, slice_of};
 
 /// One request in this many is sampled.
 const SAMPLING_PERIOD: u32 = 16;

@@ -25,6 +25,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_storage::util::fs::{FileSystem, read_sealed, write_sealed};
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -32,15 +35,11 @@ use uuid::Uuid;
 
 use self::setback::{SKEW_MAX, Setback, SetbackTracker};
 use super::Node;
-use crate::cluster::{Capability, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::Settings;
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{ClockReading, SLEW_DIVISOR, STANDALONE_TOLERANCE};
 use crate::raft::state::ReplicaState;
-use crate::util::fs::FileSystem;
-use crate::util::fs::{read_sealed, write_sealed};
-use crate::util::time::Timestamp;
 
 /// The name of the file in the data directory.
 pub const FILE: &str = "clocks.json";

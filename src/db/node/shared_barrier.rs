@@ -31,6 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kvstore_core::error::{Error, Reason, Result};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,7 +41,6 @@ use uuid::Uuid;
 use super::ShardRoute;
 use super::pause_budget::{COOLDOWN_MAX, PauseBudget};
 use super::write_barrier::{WriteBarrier, not_led};
-use crate::error::{Error, Reason, Result};
 use crate::raft::types::{LeaderId, spawn};
 
 /// Maximum duration of one write pause, regardless of how many snapshots and backups share it.

@@ -14,21 +14,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_net::peers::transport::Lane;
+use kvstore_storage::util::coding::{Cursor, put_varint};
 use tokio::time::sleep;
 
 use super::Node;
 use super::check::ReplicaStatus;
-use crate::cluster::{Capability, ClusterState, VersionGate as _};
-use crate::error::{Error, Reason, Result};
-use crate::peers::transport::Lane;
 use crate::raft::Replica;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::replica::Leader;
 use crate::raft::types::GroupId;
-use crate::types::ShardId;
-use crate::util::coding::{Cursor, put_varint};
 
 /// The entire payload of a size request.
 pub(super) const SIZE_REQUEST: &[u8] = &[AskKind::ReplicaSize as u8];

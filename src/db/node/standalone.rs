@@ -19,16 +19,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kvstore_core::cluster::ClusterState;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_storage::wal::Level;
 use tokio::time::{sleep, timeout};
 
 use super::Node;
-use crate::cluster::ClusterState;
-use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::raft::replica::{RETRY_PAUSE, Replica, StartMode};
 use crate::raft::types::{GroupId, ReplicaId};
-use crate::types::ShardId;
-use crate::wal::Level;
 
 /// True if `replica` must restart to match the node's mode, which is standalone if `is_standalone` is
 /// true and replicated otherwise.

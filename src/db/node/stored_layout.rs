@@ -6,15 +6,16 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::cluster::{ClusterState, ShardGroups};
+use kvstore_core::error::Result;
+use kvstore_core::types::{ShardId, Version};
+use kvstore_storage::engine::Reader;
+use kvstore_storage::engine::lsm::ClosedEngine;
+
 use super::meta::documents;
-use crate::cluster::{ClusterState, ShardGroups};
-use crate::error::Result;
 use crate::raft::state::{CatchUpReport, is_engine_of};
 use crate::raft::types::GroupId;
 use crate::state_machine::ShardHeader;
-use crate::storage::Reader;
-use crate::storage::lsm::ClosedEngine;
-use crate::types::{ShardId, Version};
 
 /// How far a replica has come in a resharding or a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,9 +158,10 @@ pub fn engines_of_other_layouts(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::{Incarnation, JoiningNode, Release, Settings, ShardLayout, Weight};
+
     use super::Stage::{Blank, Closed, Open, Receiving};
     use super::*;
-    use crate::cluster::{Incarnation, JoiningNode, Release, Settings, ShardLayout, Weight};
 
     const SOURCES: ShardGroups = ShardGroups::of_generation(0, ShardLayout::ungrouped(3));
     const TARGETS: ShardGroups = ShardGroups::of_generation(1, ShardLayout::ungrouped(2));

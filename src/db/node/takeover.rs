@@ -15,14 +15,15 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::cluster::ClusterState;
-use crate::error::{Error, Reason, Result};
+use kvstore_core::cluster::ClusterState;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::Environment;
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+
 use crate::node::replica_table::ReplicaTable;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, Membership, NodeName};
-use crate::storage::Environment;
-use crate::util::fs::FileSystem;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// Turns the engines of `environment` into the first replicas of the groups in `state`.
 ///

@@ -10,24 +10,24 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
+use kvstore_core::cluster::{Incarnation, JoiningNode, Release, Weight};
+use kvstore_net::peers::Progress;
+use kvstore_net::peers::transport::{Failure, Lane, Transport};
+use kvstore_storage::engine::Environment;
+use kvstore_storage::util::fs::{DirLock, File, FileSystem, MemoryFileSystem, Space};
+use kvstore_storage::util::time::Clock;
+use kvstore_storage::wal::Level;
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::{Node, ShardRoute};
-use crate::cluster::{Incarnation, JoiningNode, Release, Weight};
-use crate::peers::Progress;
-use crate::peers::transport::{Failure, Lane, Transport};
 use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::replica::StartMode;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, NodeName};
 use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Replica, Settings};
-use crate::storage::Environment;
-use crate::util::fs::{DirLock, File, FileSystem, MemoryFileSystem, Space};
-use crate::util::time::Clock;
-use crate::wal::Level;
 
 /// How long a test waits for an expected event.
 pub const DEADLINE: Duration = Duration::from_secs(20);

@@ -16,16 +16,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::access::Document;
+use kvstore_core::cluster::{NodeName, TransitionError, list};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::coding::{Cursor, put_varint};
 use tokio::time::{Instant, sleep};
 
 use super::meta::CHANGE_TIMEOUTS;
 use super::{Meta, Node};
-use crate::access::Document;
-use crate::cluster::{NodeName, TransitionError, list};
-use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
-use crate::util::coding::{Cursor, put_varint};
 
 /// The first byte of a request to acknowledge a change to the users. It distinguishes these
 /// requests from the router's read requests, which begin with 1.

@@ -7,15 +7,15 @@
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use tokio::sync::{OwnedRwLockWriteGuard, OwnedSemaphorePermit};
 use tokio::time::Instant;
 
 use super::{Node, ShardRoute};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::replica::Replica;
 use crate::raft::types::{GroupId, LeaderId};
-use crate::types::ShardId;
 
 /// Blocks writes to one shard until dropped.
 pub struct WriteBarrier {

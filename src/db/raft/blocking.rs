@@ -9,7 +9,7 @@
 //! Instead, the storage layer calls it at the moment when it has to wait
 //! ([`install_storage_scheduler`]). The calling task then waits too, including all other futures
 //! within that task, so long reads should use [`offload`]. Short reads for clients first try
-//! [`without_disk`](crate::util::blocking::without_disk), and otherwise use [`read_from_disk`].
+//! [`without_disk`](kvstore_storage::util::blocking::without_disk), and otherwise use [`read_from_disk`].
 //!
 //! Simulations use a single-threaded runtime. There the work runs inline, which keeps runs with the
 //! same seed deterministic.
@@ -23,13 +23,13 @@ use std::sync::LazyLock;
 use std::thread::{available_parallelism, sleep};
 use std::time::{Duration, Instant};
 
+use kvstore_storage::util::blocking::Scheduler;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet, block_in_place};
 
 use crate::tasks::{ErasedResult, ErasedWork, downcast, erase, spawn_blocking};
-use crate::util::blocking::Scheduler;
 
 /// Interval at which `wait_while` polls its condition.
 const POLL: Duration = Duration::from_millis(1);

@@ -36,10 +36,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kvstore_storage::engine::StorageEngine;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
-
-use crate::storage::StorageEngine;
-use crate::util::time::Timestamp;
 
 /// How often a shard's clock is persisted while it has keys with a TTL. If downtime is not counted, a
 /// crash sets the clock back by at most this much.

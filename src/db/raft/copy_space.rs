@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::ShardGroups;
+use kvstore_core::command::{Change, Command, Reshard, Split};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::Instant;
 
 use super::disk_space::{AMPLE_BYTES, DiskSpace};
 use super::types::GroupId;
-use crate::cluster::ShardGroups;
-use crate::command::{Change, Command, Reshard, Split};
-use crate::error::{Error, Reason, Result};
 
 /// With a small reserve, the margin is still one part in this many of the volume, which the memtables
 /// can fill by default, up to [`VOLUME_MARGIN_BYTES_MAX`].

@@ -11,11 +11,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_net::peers::transport::{Failure, Lane, Transport};
 use tokio::time::{sleep, timeout};
 
 use super::types::NodeName;
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::{Failure, Lane, Transport};
 
 /// The transport's timeout for a call that [`PeerLane::reply`] supervises. It is only a last resort,
 /// and lets a full lane drain at 150 kbit/s.

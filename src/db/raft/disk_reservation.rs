@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvstore_core::command::TxnId;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::BATCH_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
 use super::types::GroupId;
-use crate::command::TxnId;
-use crate::error::{Error, Reason, Result};
-use crate::storage::BATCH_BYTES_MAX;
 
 /// The highest rewrite cost that one log entry can have (`state_machine/disk_cost.rs`).
 const ENTRY_COST_MAX: u64 = 4 * BATCH_BYTES_MAX as u64;
@@ -135,8 +135,9 @@ impl Drop for Reservation {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::util::fs::MemoryFileSystem;
+
     use super::*;
-    use crate::util::fs::MemoryFileSystem;
 
     #[tokio::test(start_paused = true)]
     async fn space_stays_reserved_until_the_transaction_ends() {

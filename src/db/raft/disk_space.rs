@@ -6,6 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::Episode;
+use kvstore_storage::util::fs::FileSystem;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -13,9 +16,6 @@ use super::copy_space::CopyAdmission;
 use super::disk_reservation::Reservations;
 use super::reserve_guard::ReserveGuard;
 use super::types::NodeName;
-use crate::error::{Error, Reason, Result};
-use crate::telemetry::Episode;
-use crate::util::fs::FileSystem;
 
 /// How long the disk must have had enough free space before the recovery is logged.
 const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
@@ -279,12 +279,12 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::telemetry::Alarms;
+    use kvstore_core::telemetry::alarms::AlarmSignals;
+    use kvstore_storage::util::fs::sim::SimFileSystem;
     use tokio::time::advance;
 
     use super::*;
-    use crate::telemetry::Alarms;
-    use crate::telemetry::alarms::AlarmSignals;
-    use crate::util::fs::sim::SimFileSystem;
 
     const MIB: u64 = 1 << 20;
 

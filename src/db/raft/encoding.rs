@@ -22,6 +22,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kvstore_core::command::Proposal;
+pub(super) use kvstore_core::command::fields::{read_bool, read_text};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
@@ -30,9 +33,6 @@ use super::types::{
     AppendReply, AppendRequest, Entry, LeaderId, LogId, Membership, NodeName, ReplicaId,
     StoredMembership, TransferRequest, Vote, VoteReply, VoteRequest,
 };
-use crate::command::Proposal;
-pub(super) use crate::command::fields::{read_bool, read_text};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const BLANK: u8 = 0;
 const PROPOSAL: u8 = 1;

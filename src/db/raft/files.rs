@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::util::fs::FileSystem;
+use kvstore_storage::util::fs::FileSystem;
 
 /// Returns the total size of the files in `directory`.
 pub fn directory_bytes(fs: &dyn FileSystem, directory: &Path) -> io::Result<u64> {

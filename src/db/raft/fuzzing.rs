@@ -2,13 +2,13 @@
 //! every input that it accepts must round-trip.
 
 use bytes::Bytes;
+use kvstore_core::cluster::ShardLayout;
+use kvstore_core::command::{
+    CopiedRow, Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
+};
 
 use super::health::HealthReport;
 use super::message::{Reply, Request};
-use crate::cluster::ShardLayout;
-use crate::command::{
-    CopiedRow, Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
-};
 use crate::state_machine::key_history::rows::{HistoryRowKey, Timeline, VersionRow};
 use crate::state_machine::row_router::RowRouter;
 

@@ -19,16 +19,16 @@ use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kvstore_core::command::Outcome;
+use kvstore_core::types::Key;
+use kvstore_storage::engine::Reader;
 use parking_lot::Mutex;
 
 use super::prefetch::Prefetcher;
 use super::queued::QueuedCommands;
 use super::state::ReplicaState;
 use super::write_order::SequencesInBatch;
-use crate::command::Outcome;
 use crate::state_machine::locks::lock_of;
-use crate::storage::Reader;
-use crate::types::Key;
 
 /// The commands of one shard that are waiting for transaction locks, in arrival order.
 pub(crate) struct LockWaitQueue {

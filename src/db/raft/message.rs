@@ -1,4 +1,4 @@
-//! Wire format of the requests and replies between replicas. `crates/peers` sends them.
+//! Wire format of the requests and replies between replicas. `kvstore_net::peers` sends them.
 //!
 //! # Request
 //!
@@ -15,7 +15,7 @@
 //! | kind | request | body |
 //! |---|---|---|
 //! | 1 to 4 | append, vote, pre-vote, leadership transfer | see `encoding.rs` |
-//! | 5 | propose | a proposal (`internal/core/src/command/encoding.rs`) whose timestamp is used as a flag: `1` requests stage timings, which older releases do not return |
+//! | 5 | propose | a proposal (`src/core/command/encoding.rs`) whose timestamp is used as a flag: `1` requests stage timings, which older releases do not return |
 //! | 6 | read index | empty |
 //! | 7 | snapshot (the header before its files) | vote |
 //! | 8 | move leader | node name (slice) |
@@ -54,6 +54,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::command::{Outcome, Proposal, decode_outcomes, encode_outcomes};
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::telemetry::Stages;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 use uuid::Uuid;
 
 use super::encoding::{
@@ -66,12 +71,7 @@ use super::types::{
     AppendReply, AppendRequest, GroupId, LogId, NodeName, ReplicaId, TransferRequest, Vote,
     VoteReply, VoteRequest,
 };
-use crate::command::{Outcome, Proposal, decode_outcomes, encode_outcomes};
-use crate::error::{Error, Reason};
 use crate::state_machine::EntryLimit;
-use crate::telemetry::Stages;
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 const VERSION: u8 = 1;
 
@@ -535,15 +535,15 @@ impl Rejection {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::types::Version;
     use kvstore_storage::fuzzing::seeds::run_sample;
+    use openraft::vote::RaftLeaderId as _;
     use proptest::prelude::*;
 
     use super::*;
     use crate::raft::fuzzing::{raft_reply, raft_request};
     use crate::raft::log::tests::entry;
     use crate::raft::types::LeaderId;
-    use crate::types::Version;
-    use openraft::vote::RaftLeaderId as _;
 
     const ENVELOPE: Envelope =
         Envelope { cluster: Uuid::from_u128(7), group: GroupId(3), from: 1, to: 300 };

@@ -2,7 +2,7 @@
 //!
 //! openraft implements the consensus protocol. This module provides its log (`log/`, stored in the
 //! shared WAL), its state machine (`state/`, which runs the crate's `state_machine` on a storage
-//! engine) and its network (`network.rs`, on top of `crates/peers`). A standalone replica, which is
+//! engine) and its network (`network.rs`, on top of `kvstore_net::peers`). A standalone replica, which is
 //! the only member of its group, bypasses openraft and commits by syncing its own log
 //! (`replica/standalone.rs`).
 //!

@@ -18,6 +18,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use kvstore_net::peers::transport::{Failure, Lane, Transport};
+use kvstore_storage::util::fs::FileSystem;
 use openraft::RaftNetworkFactory;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
@@ -45,8 +47,6 @@ use super::types::{
     TypeConfig, Vote, VoteReply, VoteRequest,
 };
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::{Failure, Lane, Transport};
-use crate::util::fs::FileSystem;
 
 /// Maximum number of in-flight AppendEntries requests per follower. The transport bounds their
 /// total size.
@@ -498,10 +498,11 @@ fn stream_result(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::peers::Progress;
+    use kvstore_storage::util::fs::RealFileSystem;
+
     use super::*;
-    use crate::peers::Progress;
     use crate::raft::log::tests::entry;
-    use crate::util::fs::RealFileSystem;
 
     /// A mock transport that records all requests, and responds like a follower.
     struct Replies {

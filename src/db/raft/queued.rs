@@ -11,6 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvstore_core::cluster::IndexCatalog;
+use kvstore_core::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::traces::{TraceContext, current};
+use kvstore_core::telemetry::{EntryTimings, StageTimings};
+use kvstore_core::ticket::Caller;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
@@ -20,16 +26,10 @@ use super::entry_memory::EntryMemory;
 use super::message::{Rejection, Reply, rejection_for};
 use super::types::GroupId;
 use super::write_order::Turn;
-use crate::cluster::IndexCatalog;
-use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
-use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::state_machine::{
     EntryLimit, ShardHeader, disk_cost, indexes, key_history, quotas, write_too_large,
 };
-use crate::telemetry::traces::{TraceContext, current};
-use crate::telemetry::{EntryTimings, StageTimings};
-use crate::ticket::Caller;
 
 /// Bytes added to the size of each command's keys and values when size limits are checked. This
 /// overhead limits a log entry to 4096 commands.

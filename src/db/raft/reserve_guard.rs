@@ -7,8 +7,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvstore_storage::util::fs::FileSystem;
+
 use super::disk_space::AMPLE_BYTES;
-use crate::util::fs::FileSystem;
 
 /// Writes between two queries of one volume change its free space by less than this part of the reserve.
 const TOLERANCE_DIVISOR: u64 = 8;

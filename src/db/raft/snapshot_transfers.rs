@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kvstore_net::peers::{Progress, TransferStatus};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 
 use super::types::ReplicaId;
-use crate::peers::{Progress, TransferStatus};
 
 /// The in-flight snapshot transfers to followers.
 #[derive(Debug, Default)]

@@ -6,12 +6,12 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::util::fs::{DirLock, File, FileSystem, MemoryFileSystem, Space};
+use kvstore_storage::wal::Background;
 use parking_lot::Mutex;
 
 use crate::raft::log::{LogOptions, LogStore};
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-use crate::util::fs::{DirLock, File, FileSystem, MemoryFileSystem, Space};
-use crate::wal::Background;
 
 /// An in-memory disk that calls a hook before each read or write of a file, once the hook is set.
 #[derive(Clone, Default)]

@@ -8,9 +8,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvstore_core::types::REQUEST_ID_KEPT;
 use tokio::time::Instant;
-
-use crate::types::REQUEST_ID_KEPT;
 
 /// A shorter suspension is harmless, because request ids are kept for much longer.
 const SUSPENSION_MIN: Duration = Duration::from_secs(REQUEST_ID_KEPT.as_secs() / 2);

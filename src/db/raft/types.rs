@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use kvstore_core::command::{Outcome, Proposal};
+use kvstore_core::types::ShardId;
 use openraft::async_runtime::Instant as _;
 use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_adv};
 use openraft::type_config::{AsyncRuntime, alias};
@@ -28,16 +30,14 @@ use rand::{Rng, SeedableRng as _, TryRng};
 use super::responder::Responder;
 #[cfg(any(test, feature = "simulation"))]
 use super::test_watch::TestWatch as Watch;
-use crate::command::{Outcome, Proposal};
 use crate::state_machine::EntryLimit;
-use crate::types::ShardId;
 
 /// The id of a Raft group. A shard's group has the shard's number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// The meta group, which stores the cluster state (`internal/core/src/cluster/state.rs`).
+    /// The meta group, which stores the cluster state (`src/core/cluster/state.rs`).
     pub const META: Self = Self(u32::MAX);
 }
 
@@ -56,7 +56,7 @@ pub type ReplicaId = u64;
 
 /// The name of a replica's node. The log stores names and not addresses, because an address in the
 /// log could not be corrected.
-pub use crate::cluster::NodeName;
+pub use kvstore_core::cluster::NodeName;
 
 /// The outcomes of a proposal's commands in their order, and the limit that a command has exceeded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

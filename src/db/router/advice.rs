@@ -14,15 +14,15 @@ mod layout;
 #[cfg(test)]
 mod tests;
 
+use kvstore_core::cluster::{INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexDefinition, IndexLimit};
+use kvstore_core::error::{Error, Reason};
 use kvstore_json::Field;
+use kvstore_storage::engine::KeyRange;
 
 use self::layout::{Coverage, Scope, common_prefix};
 use super::query::Query;
 use super::selection::Selection;
-use crate::cluster::{INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexDefinition, IndexLimit};
-use crate::error::{Error, Reason};
 use crate::state_machine::indexes::ShardCatalog;
-use crate::storage::KeyRange;
 
 /// The length to which the name of an index is shortened, which leaves space for a number.
 const NAME_BYTES: usize = 60;

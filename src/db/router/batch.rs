@@ -10,15 +10,15 @@ use std::future::Future;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use kvstore_core::command::{Change, Outcome, TtlSeconds};
+use kvstore_core::error::{Cause, Error, Kind, Reason, Result};
+use kvstore_core::types::{Key, RequestId, Value};
 use tokio::time::{Instant, timeout_at};
 
 use super::shard_map::ShardMap;
 use super::{Router, rejection_error, wait};
-use crate::command::{Change, Outcome, TtlSeconds};
-use crate::error::{Cause, Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::Fingerprint;
-use crate::types::{Key, RequestId, Value};
 
 /// Maximum number of keys in each key list of a partial-write error.
 const KEYS_NAMED_MAX: usize = 20;
@@ -400,8 +400,9 @@ fn partial_write_error(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::command::{QuotaLimit, QuotaViolation};
+
     use super::*;
-    use crate::command::{QuotaLimit, QuotaViolation};
     use crate::state_machine::quotas::quota_error;
 
     #[test]

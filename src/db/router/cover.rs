@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::NodeName;
+use kvstore_core::types::ShardId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::NodeName;
 use crate::shard::Shard;
-use crate::types::ShardId;
 
 /// How often the cover is compared with the placement.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::join_all;
+use kvstore_core::command::{Change, Outcome};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::types::{Key, RequestId, ShardId, Version};
 use tokio::time::Instant;
 
 use super::shard_map::ShardMap;
 use super::{Freshness, PageLimits, Query, ReadItem, ReadPage, Router, rejection_error, wait};
-use crate::command::{Change, Outcome};
-use crate::error::{Error, Kind, Reason, Result};
 use crate::raft::types::random_id;
-use crate::types::{Key, RequestId, ShardId, Version};
 
 /// Limits on the keys of one delete command.
 const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 512 << 10 };

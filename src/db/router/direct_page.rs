@@ -3,6 +3,8 @@
 //! Such a page needs neither scatter-gather nor a merge, so its rows go straight from the scan into
 //! the result. In all other cases the read takes the general path, as a Get does (`get.rs`).
 
+use kvstore_core::error::Result;
+use kvstore_storage::util::blocking::without_disk;
 use tokio::time::Instant;
 
 use super::Router;
@@ -12,9 +14,7 @@ use super::offload::{blocking, from_disk};
 use super::query::{PageLimits, Query};
 use super::reads::{SHORT_MAX, prepared, should_try_elsewhere};
 use super::shard_map::ShardMap;
-use crate::error::Result;
 use crate::shard::{Freshness, ReadHandle, ScannedDocument, ScannedRow};
-use crate::util::blocking::without_disk;
 
 /// Collects the rows of a page.
 pub(super) trait PageBuilder: Default {

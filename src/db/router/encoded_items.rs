@@ -4,14 +4,14 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use kvstore_core::error::Result;
+use kvstore_core::types::{KEY_BYTES_MAX, LeaseId};
+use kvstore_storage::util::coding::put_varint;
 use prost::encoding::{WireType, encoded_len_varint};
 
 use super::direct_page::PageBuilder;
 use super::merge::{ReadPage, invalid_stored_key, stored_key};
-use crate::error::Result;
 use crate::shard::ScannedDocument;
-use crate::types::{KEY_BYTES_MAX, LeaseId};
-use crate::util::coding::put_varint;
 
 /// The field number in `RangeResponse`.
 const ITEMS: u8 = 1;

@@ -27,6 +27,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_net::peers::transport::IN_FLIGHT_BYTES_MAX;
 use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
@@ -42,13 +46,9 @@ use super::shard_map::ShardMap;
 use super::snapshot::snapshot_gone_error;
 use super::typed_read::Read;
 use super::validate_response::validate_response;
-use crate::cluster::NodeName;
-use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::delivery::TRANSFER_MAX;
 use crate::shard::Freshness;
-use crate::types::ShardId;
 
 /// Pause before retrying the nodes that failed to serve a shard.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

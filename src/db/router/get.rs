@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::task::Poll;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::blocking::without_disk;
 use tokio::time::Instant;
 
 use super::Router;
@@ -12,9 +14,7 @@ use super::reads::{prepared, should_try_elsewhere};
 use super::remote::KeyBatch;
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
-use crate::error::{Error, Reason, Result};
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
-use crate::util::blocking::without_disk;
 
 /// The largest value that a Get brings back from a `disk-read` thread. A Get reserves memory
 /// only once it has the value, and a session that its client does not read would not get that far.

@@ -9,6 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -16,11 +20,7 @@ use super::remote::{ReadRequest, ReadResult, RemoteRead, decode_response};
 use super::shard_map::ShardMap;
 use super::validate_response::validate_response;
 use super::{Freshness, Router};
-use crate::cluster::NodeName;
-use crate::error::Result;
 use crate::shard::ReadHandle;
-use crate::types::ShardId;
-use crate::util::time::Timestamp;
 
 /// How long a listing waits for a node, in addition to the round trip.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);

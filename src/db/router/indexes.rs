@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvstore_core::cluster::{Capability, ClusterState, IndexCatalog};
+use kvstore_core::command::{Command, IndexCommand};
+use kvstore_core::error::Result;
 use tokio::time::Instant;
 
 use super::Router;
 use super::catalogs::{Catalog, Pacer, StepResult, shard_deadline, state_to_follow};
 use super::typed_read::Read;
-use crate::cluster::{Capability, ClusterState, IndexCatalog};
-use crate::command::{Command, IndexCommand};
-use crate::error::Result;
 use crate::node::Node;
 use crate::raft::Replica;
 use crate::shard::{BuildState, Shard};

@@ -7,12 +7,13 @@
 
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::types::ShardId;
+
 use super::Router;
 use super::shard_map::ShardMap;
-use crate::error::{Error, Kind, Reason, Result};
 use crate::node::{PerGeneration, ShardRoute};
 use crate::shard::Shard;
-use crate::types::ShardId;
 
 /// The handles of all shards that this node has known. Append-only, because [`Router::shards`] lends
 /// them out. A retired shard's handle does not keep its replica alive.

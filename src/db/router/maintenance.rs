@@ -5,16 +5,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::telemetry::Metrics;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Router;
 pub use super::catalogs::maintain_catalogs;
 pub use super::leases::timers::maintain_leases;
-use crate::cluster::{Capability, VersionGate as _};
 use crate::node::Node;
 use crate::shard::{ChangeLogLimits, Shard};
-use crate::telemetry::Metrics;
 
 /// Interval between checks for expired keys. A key is removed well within a second of expiring.
 const TICK: Duration = Duration::from_millis(200);

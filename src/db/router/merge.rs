@@ -9,17 +9,18 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
+use kvstore_core::command::FoundValue;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_storage::engine::Direction;
+
 use super::ordered::{self, SortKeys, encode_position};
 use super::query::{PageLimits, Query};
 use super::reads::SHORT_MAX;
 use super::select::{self, ScanReport};
-use crate::command::FoundValue;
-use crate::error::{Error, Reason, Result};
 use crate::shard::{
     DocumentScan, ReadDocument, ScannedDocument, ScannedRow, ShardReader, key_text,
 };
-use crate::storage::Direction;
-use crate::types::{Key, LeaseId, Value, Version};
 
 /// The most items for which a page allocates space in advance.
 pub(super) const RESERVED_ITEMS_MAX: usize = 1024;

@@ -66,6 +66,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use kvstore_core::cluster::{key_hash, slice_of};
+use kvstore_core::command::{Attribution, Change, Command, Outcome, TtlSeconds};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::ticket::Ticket;
+use kvstore_core::types::{Key, RequestId, ShardId, Value, Version};
+use kvstore_storage::engine::KeyRange;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::batch::{Atomicity, Batch};
@@ -99,22 +105,15 @@ pub use self::totals::{Aggregation, Group, Totals, TotalsToken};
 use self::txn::Transactions;
 use self::watch::Hub;
 pub use self::watch::{
-    BatchKey, ChangeBatch, EventBatch, WatchId, WatchMessage, WatchOptions, WatchSet,
-    WatchSetUpdate, WatchUpdate, is_transient,
+    BatchKey, ChangeBatch, EventBatch, Filter, Start, WatchId, WatchMessage, WatchOptions,
+    WatchSet, WatchSetUpdate, WatchUpdate, Watcher, is_transient,
 };
-pub use self::watch::{Filter, Start, Watcher};
 use crate::budget::Account;
-use crate::cluster::{key_hash, slice_of};
-use crate::command::{Attribution, Change, Command, Outcome, TtlSeconds};
-use crate::error::{Error, Reason, Result};
 use crate::raft::state::count::ScanPacer;
 use crate::raft::write_order::Turn;
 pub use crate::shard::Freshness;
 use crate::shard::Shard;
 use crate::state_machine::Fingerprint;
-use crate::storage::KeyRange;
-use crate::ticket::Ticket;
-use crate::types::{Key, RequestId, ShardId, Value, Version};
 
 /// Routes operations to shards, each of which owns a slice of the key hash space. Cheap to clone.
 #[derive(Clone)]

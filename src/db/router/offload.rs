@@ -1,13 +1,13 @@
 //! Moves reads of local storage off the threads that serve connections.
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::blocking::without_disk;
 use tokio::task::JoinError;
 
 use super::merge::{self, ReadPage};
 use super::query::{PageLimits, Query};
-use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::{compute, offload, read_from_disk};
 use crate::shard::ShardReader;
-use crate::util::blocking::without_disk;
 
 /// Runs `work`, which reads at most one page of results from storage, on the blocking thread pool.
 /// `parses` is true if the read tests or projects documents.

@@ -3,11 +3,12 @@
 //! A document's **position** is the concatenated sort keys of its ordered fields, followed by its
 //! key. Page tokens hold a position, so they stay valid through splits and index rebuilds.
 
+use kvstore_core::types::Key;
+use kvstore_storage::engine::Direction;
+use kvstore_storage::util::coding::{Cursor, put_slice};
+
 use super::merge::{ReadPage, scan_order};
 use super::query::PageLimits;
-use crate::storage::Direction;
-use crate::types::Key;
-use crate::util::coding::{Cursor, put_slice};
 
 /// The sort keys that complete the positions of an ordered page.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -5,10 +5,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::KEY_BYTES_MAX;
 use xxhash_rust::xxh64::xxh64;
-
-use crate::error::{Error, Reason, Result};
-use crate::types::KEY_BYTES_MAX;
 
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;

@@ -18,6 +18,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kvstore_core::command::{Operation, OperationResult, Txn, TxnOutcome};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::types::{Key, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::Router;
@@ -25,10 +28,7 @@ use super::merge::{self, ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
-use crate::command::{Operation, OperationResult, Txn, TxnOutcome};
-use crate::error::{Error, Kind, Reason, Result};
 use crate::shard::Freshness;
-use crate::types::{Key, ShardId};
 
 /// How long a contended page waits for a snapshot, which needs all shards, before it returns to
 /// optimistic reads.

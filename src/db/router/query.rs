@@ -17,17 +17,17 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvstore_core::cluster::INDEX_FIELDS_MAX;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{KEY_BYTES_MAX, beyond_prefix};
 use kvstore_json::SORT_KEY_BYTES_MAX;
+use kvstore_storage::engine::{Direction, KeyRange};
+use kvstore_storage::util::coding::Cursor;
 use uuid::Uuid;
 
 use super::ordered::decode_position;
 use super::selection::Selection;
-use crate::cluster::INDEX_FIELDS_MAX;
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{Direction, KeyRange};
-use crate::types::{KEY_BYTES_MAX, beyond_prefix};
-use crate::util::coding::Cursor;
 
 const TOKEN_VERSION: u8 = 1;
 const TOKEN_OF_SNAPSHOT: u8 = 2;

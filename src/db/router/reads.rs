@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, ShardId};
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::blocking::without_disk;
 use tokio::time::{Instant, timeout_at};
 
 use super::Router;
@@ -22,15 +26,11 @@ use super::selection::Selection;
 use super::shard_map::ShardMap;
 use super::txn::decisions_of;
 use super::typed_read::Read;
-use crate::error::{Error, Reason, Result};
 use crate::shard::key_history::query::VersionPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::tenant_reads::QuotaReading;
 use crate::shard::usage::UsageReport;
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader};
-use crate::storage::KeyRange;
-use crate::types::{Key, ShardId};
-use crate::util::blocking::without_disk;
 
 /// Reads of up to this many documents or changes run inline instead of on the blocking thread pool,
 /// unless they need the disk.

@@ -64,29 +64,29 @@ pub(super) mod versions;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::command::etcd::{EtcdOutcome, EtcdRead};
+use kvstore_core::command::fields::{read_bool, read_count, read_key, read_many, read_text};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{LeaseId, ShardId, Value, Version};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 pub(super) use self::locks::{Decisions, EncounteredLock};
 use self::locks::{put_decisions, put_ids, put_locks, read_decisions, read_ids, read_locks};
 pub(crate) use self::messages::CountedShard;
-pub use self::messages::ShardStatistics;
 pub use self::messages::{
-    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, ShardChanges, UnservedShard,
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, ShardChanges, ShardStatistics,
+    UnservedShard,
 };
 use self::pages::{put_page, put_query, read_page, read_query};
 pub(super) use self::snapshots::Step;
 use self::snapshots::{put_exported, put_step, put_taken, read_exported, read_step, read_taken};
 use super::query::PageLimits;
-use crate::cluster::NodeName;
-use crate::command::etcd::{EtcdOutcome, EtcdRead};
-use crate::command::fields::{read_bool, read_count, read_key, read_many, read_text};
-use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
 use crate::shard::{Freshness, ReadDocument};
 use crate::state_machine::Changes;
 use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
-use crate::types::{LeaseId, ShardId, Value, Version};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const VERSION: u8 = AskKind::Read as u8;
 

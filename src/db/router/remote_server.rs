@@ -12,6 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::peers::RequestHandler;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
@@ -19,9 +22,6 @@ use super::Router;
 use super::gather::RESPONSE_BYTES_MAX;
 use super::merge::is_short;
 use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response};
-use crate::cluster::NodeName;
-use crate::error::{Error, Reason, Result};
-use crate::peers::RequestHandler;
 use crate::shard::export;
 use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};

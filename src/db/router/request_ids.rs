@@ -11,11 +11,11 @@ use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};
 use std::hash::BuildHasher;
 
+use kvstore_core::types::{REQUEST_ID_KEPT, RequestId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::state_machine::Fingerprint;
-use crate::types::{REQUEST_ID_KEPT, RequestId};
 
 /// Number of lock stripes.
 const PARTS: usize = 16;
@@ -77,9 +77,10 @@ impl Part {
 mod tests {
     use std::time::Duration;
 
+    use kvstore_core::command::Change;
+    use kvstore_core::types::Key;
+
     use super::*;
-    use crate::command::Change;
-    use crate::types::Key;
 
     fn write(key: &str) -> Fingerprint {
         let key = Key::new(key.to_owned()).expect("a key");

@@ -3,9 +3,10 @@
 
 use std::string::FromUtf8Error;
 
+use kvstore_core::types::{LeaseId, Value};
+use kvstore_net::proto::v1::{self, ScanResponse, item, scan_response};
+
 use super::{ReadItem, ShardStatistics};
-use crate::proto::v1::{self, ScanResponse, item, scan_response};
-use crate::types::{LeaseId, Value};
 
 /// Converts stored JSON text to a string, replacing invalid UTF-8 with U+FFFD.
 fn lossy_text(text: bytes::Bytes) -> String {

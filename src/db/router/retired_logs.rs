@@ -1,11 +1,11 @@
 //! Reads the change logs of earlier layouts (`node/retired_logs`).
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, timeout_at};
 
 use super::Router;
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::Changes;
-use crate::types::ShardId;
 
 impl Router {
     /// Reads about `bytes_max` bytes, up to 1 MiB, from the change log of a retired source. The

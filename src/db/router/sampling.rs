@@ -1,9 +1,10 @@
 //! Classifies a sample of the requests for the node's request mix (`node/request_mix.rs`).
 
+use kvstore_core::cluster::placement_hash;
+use kvstore_core::types::Key;
+
 use super::{Atomicity, Batch, Query, Router};
-use crate::cluster::placement_hash;
 use crate::node::request_mix::{RequestKind, RequestSampler};
-use crate::types::Key;
 
 impl Router {
     #[inline]

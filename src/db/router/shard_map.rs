@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{KeyGroups, ShardGroups, placement_hash, slice_of};
-use crate::command::lease_hash;
-use crate::storage::KeyRange;
-use crate::types::{Key, LeaseId, ShardId};
+use kvstore_core::cluster::{KeyGroups, ShardGroups, placement_hash, slice_of};
+use kvstore_core::command::lease_hash;
+use kvstore_core::types::{Key, LeaseId, ShardId};
+use kvstore_storage::engine::KeyRange;
 
 /// The consecutive range of shards of one layout, one shard per hash slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -25,6 +25,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use kvstore_core::cluster::NodeName;
+use kvstore_core::command::TxnId;
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::types::{Key, ShardId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,16 +44,12 @@ use super::remote::{Decisions, ReadRequest, ReadResponse, ReadResult, RemoteRead
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use super::watch::{Filter, Position, token_before};
-use crate::cluster::NodeName;
-use crate::command::TxnId;
-use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::{PAUSE_MAX, PauseBudget};
 use crate::raft::state::views::View;
 use crate::raft::types::{random_id, spawn};
 use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo, decide};
 use crate::state_machine::locks::decision_of;
-use crate::types::{Key, ShardId};
 
 /// Maximum number of multi-shard snapshots that one node takes at a time. Concurrent snapshots
 /// share one write pause, and each additional snapshot makes that pause longer.

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use super::remote::{CountedShard, ShardStatistics};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
-use crate::error::Result;
 use crate::shard::{Freshness, ReadHandle};
-use crate::types::ShardId;
 
 /// Timeout for collecting shard statistics from nearby nodes.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(2);

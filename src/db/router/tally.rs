@@ -7,12 +7,12 @@
 //!
 //! An aggregation (`totals/`) follows the same rules, but tallies only if one node reads all shards.
 
+use kvstore_core::error::Result;
 use tokio::time::Instant;
 
 use super::merge::ReadPage;
 use super::query::{PageLimits, Query};
 use super::{Freshness, Router, ScanReport};
-use crate::error::Result;
 
 impl Router {
     /// Reads a page of a count that allows tallies. The result is never overcounted.
@@ -65,13 +65,12 @@ mod tests {
     use std::sync::Arc;
 
     use futures::FutureExt as _;
+    use kvstore_core::types::{Key, Version};
+    use kvstore_storage::engine::Direction;
     use proptest::prelude::*;
 
     use super::*;
-
     use crate::router::{ReadItem, Selection, merge};
-    use crate::storage::Direction;
-    use crate::types::{Key, Version};
 
     /// Returns the page of a node that has `keys`, and stops after `budget` of them.
     fn node_page(keys: &[Key], query: &Query, budget: usize, prefers_tally: bool) -> ReadPage {

@@ -5,6 +5,10 @@
 
 use std::sync::Arc;
 
+use kvstore_core::command::TxnId;
+use kvstore_core::command::etcd::{EtcdOutcome, EtcdRead};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, ShardId};
 use uuid::Uuid;
 
 use super::merge::ReadPage;
@@ -12,9 +16,6 @@ use super::query::{PageLimits, Query};
 use super::remote::{
     CountedShard, Decisions, KeyBatch, ReadRequest, ReadResult, ShardChanges, ShardStatistics, Step,
 };
-use crate::command::TxnId;
-use crate::command::etcd::{EtcdOutcome, EtcdRead};
-use crate::error::{Error, Reason, Result};
 use crate::shard::export::{ExportPage, ExportRequest};
 use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::shard::key_history::query::{VersionPage, VersionQuery};
@@ -25,7 +26,6 @@ use crate::shard::{ReadDocument, ViewInfo};
 use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::locks::Verdict;
-use crate::types::{Key, ShardId};
 
 /// A read request with a typed response: each node that serves a part of the read returns a `T`.
 pub struct Read<T> {

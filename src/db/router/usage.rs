@@ -5,11 +5,11 @@
 //! round measures the most promising folders in all shards.
 
 use futures::future::BoxFuture;
+use kvstore_core::error::Result;
 use tokio::time::Instant;
 
 use super::typed_read::Read;
 use super::{Freshness, Router};
-use crate::error::Result;
 use crate::shard::usage::{UsageQuery, UsageReport};
 
 impl Router {

@@ -18,6 +18,8 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::types::{Key, ShardId};
+
 use super::index_statistics::IndexReport;
 use super::key_history::reads::check_versions;
 use super::merge::{ReadItem, ReadPage, scan_order};
@@ -26,7 +28,6 @@ use super::query::{PageLimits, Query};
 use super::remote::{ReadRequest, ReadResponse, ReadResult, Step};
 use super::shard_map::ShardMap;
 use crate::state_machine::Changes;
-use crate::types::{Key, ShardId};
 
 /// Validates the response to `request` for `shards`, and maps document positions back to the
 /// caller's key list. On failure, returns a description of the invalid content.
@@ -277,11 +278,11 @@ mod tests {
     use std::sync::Arc;
 
     use kvstore_json::Field;
+    use kvstore_storage::engine::Direction;
 
     use super::*;
     use crate::router::index_statistics::IndexUse;
     use crate::router::{Order, Selection};
-    use crate::storage::Direction;
 
     fn is_valid(result: ReadResult, request: &ReadRequest) -> bool {
         let response = ReadResponse { result, ..ReadResponse::empty() };

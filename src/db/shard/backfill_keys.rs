@@ -6,14 +6,15 @@
 
 use std::collections::VecDeque;
 
+use kvstore_core::command::Backfill;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, beyond_prefix};
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
+
 use super::key_text;
-use crate::command::Backfill;
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::{BACKFILL_BYTES_MAX, ShardIndex};
 use crate::state_machine::record::{DOCUMENTS_END, document_key};
-use crate::storage::{Direction, KeyRange, Reader};
 use crate::test_mode::is_unit_test;
-use crate::types::{Key, beyond_prefix};
 
 /// Ascending keys from the cursor of an index, which include all keys that the index covers.
 pub(crate) struct BackfillKeys {
@@ -120,11 +121,12 @@ fn fills(steps: usize, keys: usize, bytes: usize) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use kvstore_core::cluster::{IndexDefinition, KeyPattern};
+    use kvstore_storage::engine::memory::MemoryEnvironment;
+    use kvstore_storage::engine::{Durability, Environment as _, WriteBatch};
+
     use super::*;
-    use crate::cluster::{IndexDefinition, KeyPattern};
     use crate::state_machine::indexes::IndexFormat;
-    use crate::storage::memory::MemoryEnvironment;
-    use crate::storage::{Durability, Environment as _, WriteBatch};
 
     fn index_at(cursor: &str) -> ShardIndex {
         let definition = IndexDefinition::new("n", "", &["/n".to_owned()], None).expect("valid");

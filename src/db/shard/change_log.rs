@@ -4,17 +4,18 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::{Change, ChangeLogUpdate, Command, EntryRules};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Key;
+use kvstore_storage::engine::{Direction, KeyRange, StorageEngine};
+use kvstore_storage::util::caching::without_caching;
+use kvstore_storage::util::time::Timestamp;
+
 use super::{Shard, key_text};
-use crate::command::{Change, ChangeLogUpdate, Command, EntryRules};
-use crate::error::{Error, Reason, Result};
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::record::{DOCUMENTS_END, document_key};
-use crate::storage::{Direction, KeyRange, StorageEngine};
-use crate::types::Key;
-use crate::util::caching::without_caching;
-use crate::util::time::Timestamp;
 
 /// Maximum number of existing keys that one command adds to the expiry index.
 const KEYS_MAX: usize = 1_000;

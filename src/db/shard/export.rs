@@ -21,14 +21,19 @@ mod key_history;
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use kvstore_core::cluster::ChangePosition;
+use kvstore_core::command::fields::read_bool;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::LeaseId;
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::caching::without_caching;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use self::key_history::HistoryExport;
 pub use self::key_history::{HistoryMark, HistoryRequest, UnfinishedVersions};
-use crate::cluster::ChangePosition;
-use crate::command::fields::read_bool;
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::state::views::View;
 use crate::state_machine::leases::rows::scan_leases;
@@ -37,12 +42,7 @@ use crate::state_machine::record::{document_key, document_row};
 use crate::state_machine::{
     ChangeLogBounds, changed_keys, is_resync_marker, last_version, read_changes,
 };
-use crate::storage::KeyRange;
 use crate::test_mode::is_unit_test;
-use crate::types::LeaseId;
-use crate::util::caching::without_caching;
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 /// A page ends once it has this many bytes. One document may exceed the limit.
 pub fn page_bytes() -> usize {

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 
 use futures::future::try_join;
+use kvstore_core::cluster::IndexCatalog;
+use kvstore_core::command::IndexCommand;
+use kvstore_core::error::{Error, Reason, Result};
 
 use super::backfill_keys::BackfillKeys;
 use super::{ReadHandle, Shard};
-use crate::cluster::IndexCatalog;
-use crate::command::IndexCommand;
-use crate::error::{Error, Reason, Result};
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::state_machine::indexes::{ShardCatalog, ShardIndex};

@@ -3,14 +3,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{Direction, EntryRef, KeyRange, Reader, Scan, Step};
+
 use super::meter::{Meter, SEEK_COST};
 use super::{DocumentScan, ScannedDocument, ShardReader, Source, scanned};
-use crate::error::Result;
 use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::indexes::rows::CATALOG;
 use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::{DOCUMENTS_END, RowKey, document_key};
-use crate::storage::{Direction, EntryRef, KeyRange, Reader, Scan, Step};
 
 /// The number of dead rows after which a scan pauses, so that the query can check its budget.
 const SKIPS_MAX: u64 = 64;

@@ -1,9 +1,10 @@
 //! Estimates the sizes of a replica's secondary indexes without reading their rows.
 
+use kvstore_core::error::Result;
+use kvstore_storage::engine::KeyRange;
+
 use super::ReadHandle;
-use crate::error::Result;
 use crate::state_machine::indexes::ShardIndex;
-use crate::storage::KeyRange;
 
 impl ReadHandle {
     /// Returns the stored bytes of each index in `ids`, or 0 if the replica lacks the index.

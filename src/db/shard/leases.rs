@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::{LeaseUser, TtlSeconds};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId};
+use kvstore_storage::engine::Reader;
+
 use super::lease_census::LeaseCensus;
 use super::{ReadHandle, decode};
-use crate::command::{LeaseUser, TtlSeconds};
-use crate::error::Result;
 use crate::state_machine::leases::rows::{
     LeaseRow, lease_count, lease_of, members, needs_release, scan_leases,
 };
 use crate::state_machine::record::document_key;
-use crate::storage::Reader;
-use crate::types::{Key, LeaseId};
 
 /// Maximum number of keys that are listed for a lease.
 pub const KEYS_MAX: usize = 1_000;

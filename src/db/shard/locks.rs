@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::TxnId;
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{KeyRange, Reader};
+use kvstore_storage::util::time::Timestamp;
+
 use super::{ReadHandle, Shard};
-use crate::command::TxnId;
-use crate::error::Result;
 use crate::raft::Replica;
 use crate::raft::replica::Leader;
 use crate::state_machine::locks::{
     Decision, Lock, PreparedTxn, decided_before, decision_of, lock_of, locks_in, prepared_before,
 };
-use crate::storage::{KeyRange, Reader};
-use crate::util::time::Timestamp;
 
 /// Maximum number of transactions that one search for orphaned transactions examines.
 const LEFT_MAX: usize = 1_000;

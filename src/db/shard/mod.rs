@@ -38,15 +38,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::FutureExt as _;
+use kvstore_core::command::etcd::{EtcdOutcome, EtcdRead};
+use kvstore_core::command::{Change, Command};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::ticket::Ticket;
+use kvstore_core::types::{Key, LeaseId, ShardId, Value, Version};
+use kvstore_storage::engine::{self, Direction, EntryRef, KeyRange, StorageEngine};
+use kvstore_storage::util::time::Timestamp;
 
 pub use self::change_log::ChangeLogLimits;
 pub use self::index_build::BuildState;
 pub(crate) use self::index_scan::{DocumentFetcher, MeteredScan, ScannedRow, document_rows};
 pub(crate) use self::meter::{DOCUMENT_COST, Meter, SEEK_COST};
 pub(crate) use self::views::{ViewInfo, decide};
-use crate::command::etcd::{EtcdOutcome, EtcdRead};
-use crate::command::{Change, Command};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::ShardRoute;
 use crate::raft::state::count::{DocumentCount, ScanPacer};
@@ -57,10 +61,6 @@ use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::{self, StoredDocument};
 use crate::state_machine::{Changes, read_changes};
-use crate::storage::{self, Direction, EntryRef, KeyRange, StorageEngine};
-use crate::ticket::Ticket;
-use crate::types::{Key, LeaseId, ShardId, Value, Version};
-use crate::util::time::Timestamp;
 
 /// A document, as a read returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub struct ShardStatus {
     /// Reads served since the replica was opened. A page of a range counts as one read.
     pub reads: u64,
     /// The status of the shard's storage engine.
-    pub engine: storage::EngineStatus,
+    pub engine: engine::EngineStatus,
     /// The status of the shard's Raft group.
     pub group: raft::Status,
 }
@@ -474,7 +474,7 @@ impl ShardReader {
 
 /// A running scan over documents.
 pub struct DocumentScan<'a> {
-    rows: Box<dyn storage::Scan + 'a>,
+    rows: Box<dyn engine::Scan + 'a>,
     now: Timestamp,
     fates: Option<&'a BTreeMap<String, ResolvedIntent>>,
 }

@@ -1,8 +1,9 @@
 //! Proposes the steps of a quota recount, which `state_machine/quotas/recount.rs` computes.
 
+use kvstore_core::command::QuotaCommand;
+use kvstore_core::error::{Error, Reason, Result};
+
 use super::Shard;
-use crate::command::QuotaCommand;
-use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::offload;
 use crate::state_machine::quotas::recount;
 use crate::test_mode::is_unit_test;

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{KeyRange, Reader};
+
 use super::{ReadDocument, ReadHandle, Shard, ShardReader, document, seconds_left};
-use crate::error::Result;
 use crate::raft::state::views::View;
 use crate::state_machine::locks::{Lock, ResolvedIntent, lock_of, visit_locks};
 use crate::state_machine::record::{self, RowKey};
-use crate::storage::{KeyRange, Reader};
 
 impl ReadHandle {
     /// True if the replica may have transaction locks now. A later view can differ.

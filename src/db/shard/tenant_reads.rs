@@ -1,8 +1,9 @@
 //! Reads the quota state of a shard, and merges the results of several shards.
 
+use kvstore_core::cluster::QuotaCatalog;
+use kvstore_core::error::Result;
+
 use super::ReadHandle;
-use crate::cluster::QuotaCatalog;
-use crate::error::Result;
 use crate::state_machine::quotas::rows::{TenantRow, read_tenant, read_tenants};
 
 /// Maximum number of tenants in a page.

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::command::{EntryRules, PrepareNumber, TxnId};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, ShardId};
+use kvstore_storage::engine::{Direction, EntryRef, KeyRange};
+use kvstore_storage::util::time::Timestamp;
 use uuid::Uuid;
 
 use super::{ReadDocument, ReadHandle, Shard, ShardReader, Source, seconds_left};
-use crate::command::{EntryRules, PrepareNumber, TxnId};
-use crate::error::{Error, Reason, Result};
 use crate::raft::state::views::{PinnedMemory, View};
 use crate::state_machine::ChangeLogBounds;
-use crate::state_machine::locks::Verdict;
-use crate::state_machine::locks::{ResolvedIntent, locked_rows, prepared_before};
-use crate::storage::{Direction, EntryRef, KeyRange};
-use crate::types::{Key, ShardId};
-use crate::util::time::Timestamp;
+use crate::state_machine::locks::{ResolvedIntent, Verdict, locked_rows, prepared_before};
 
 /// Metadata of a view.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -19,6 +19,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::Revision;
+use kvstore_core::command::{ChangeLogUpdate, EntryRules};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, Value, Version};
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
+use kvstore_storage::util::caching::without_caching;
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
 use smallvec::SmallVec;
 
 use super::entry_batch::EntryBatch;
@@ -26,15 +34,7 @@ use super::events::{Header, put_gone, put_leased, put_stored, put_touched};
 use super::key_history::rows::VersionOperation;
 use super::record::{EXPIRIES_END, EXPIRY, HISTORY, RowKey};
 use super::{CommandBatch, Lifetime, Removal};
-use crate::command::etcd::Revision;
-use crate::command::{ChangeLogUpdate, EntryRules};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::{Key, Value, Version};
-use crate::util::caching::without_caching;
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
 
 /// Maximum number of keys that are expired while one log entry is applied. Keys that expire in the
 /// same millisecond are always processed by the same entry.

@@ -9,18 +9,18 @@
 //! A resumed copy needs trim markers, because the change log does not name the dropped versions.
 
 use bytes::Bytes;
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::command::CopiedRow;
+use kvstore_core::error::Result;
+use kvstore_core::types::Version;
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
+use kvstore_storage::util::time::Timestamp;
 
 use super::CommandBatch;
 use super::key_history::rows::{
     self, HistoryRowKey, Timeline, VersionRow, malformed, read_timeline, timeline_key, version_key,
 };
 use super::record::RowKey;
-use crate::cluster::HistoryCatalog;
-use crate::command::CopiedRow;
-use crate::error::Result;
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::Version;
-use crate::util::time::Timestamp;
 
 const TRIM_MARKER: Version = Version::ABSENT;
 

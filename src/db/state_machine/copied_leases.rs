@@ -11,15 +11,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::command::{CopiedRow, TtlSeconds};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId};
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
+use kvstore_storage::util::time::Timestamp;
 
 use super::CommandBatch;
 use super::leases::rows::{self, LeaseRow};
-use crate::command::{CopiedRow, TtlSeconds};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::{Key, LeaseId};
-use crate::util::time::Timestamp;
 
 /// Returns the deadline in a lease row, or `None` for any other row.
 pub(crate) fn deadline_of(key: &[u8], value: &[u8]) -> Option<Timestamp> {

@@ -9,11 +9,12 @@
 //! | row | tag `8`, size of the largest part (4), is incomplete (1), the ranges |
 //! | range | first and last hash (8 each), key group segments and delimiter (1 each, or both 0), has a fingerprint (1), fingerprint (16) |
 
+use kvstore_core::cluster::{KeyGroups, ShardLayout, placement_hash};
+use kvstore_core::command::TtlSeconds;
+use kvstore_core::types::{Key, Value};
+use kvstore_storage::util::coding::Cursor;
+
 use super::fingerprint::Fingerprint;
-use crate::cluster::{KeyGroups, ShardLayout, placement_hash};
-use crate::command::TtlSeconds;
-use crate::types::{Key, Value};
-use crate::util::coding::Cursor;
 
 /// Follows the outcome tags of `record.rs`.
 const TAG: u8 = 8;

@@ -3,12 +3,13 @@
 //! Checking a key's version reads its entire row, including the value. A command therefore stops
 //! once it has read [`READ_BYTES_MAX`] of values, so that large values do not delay later commands.
 
+use kvstore_core::command::Outcome;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Version};
+
 use super::key_history::rows::VersionOperation;
 use super::{CommandBatch, record};
-use crate::command::Outcome;
-use crate::error::Result;
 use crate::injected_bugs;
-use crate::types::{Key, Version};
 
 /// A command stops after reading this many bytes of values, or writing as many of derived
 /// rows. All replicas must stop at the same key, so changing this needs a new cluster version.

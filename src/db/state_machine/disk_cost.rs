@@ -13,13 +13,14 @@
 //!
 //! No cost affects the result of a log entry, so the numbers can change without a cluster version.
 
-use super::etcd::replay::is_replay;
-use super::request_rows::is_merged;
-use crate::command::etcd::EtcdCommand;
-use crate::command::{
+use kvstore_core::command::etcd::EtcdCommand;
+use kvstore_core::command::{
     Change, Command, EntryRules, Operation, Reshard, Split, Txn, TxnStep, Update,
 };
-use crate::types::Key;
+use kvstore_core::types::Key;
+
+use super::etcd::replay::is_replay;
+use super::request_rows::is_merged;
 
 /// Covers a request id's row, the header of a change log row, and the shard's metadata rows.
 const COMMAND_BYTES: usize = 512;

@@ -5,16 +5,17 @@
 //! it once the shard's clock reaches its expiry time, and [`CommandBatch::forget_documents`] empties
 //! a shard before it receives a copy.
 
+use kvstore_core::command::etcd::Record;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Value, Version};
+use kvstore_storage::util::time::Timestamp;
+
 use super::indexes::IndexedContent;
 use super::indexes::cost::json_text;
 use super::memory::LISTED_KEY_OVERHEAD_BYTES;
 use super::record::{self, StoredDocument};
 use super::retention::PendingValue;
 use super::{CommandBatch, Lifetime, PendingRow, RowOverlay};
-use crate::command::etcd::Record;
-use crate::error::Result;
-use crate::types::{Value, Version};
-use crate::util::time::Timestamp;
 
 /// A change to the row of one document.
 pub(super) enum DocumentWrite<'a> {

@@ -28,6 +28,12 @@
 //! specify. That budget defers only metered commands. Plain puts and deletes are still applied,
 //! because a session pipelines them and a later entry could overtake a deferred one.
 
+use kvstore_core::command::etcd::EtcdCommand;
+use kvstore_core::command::{Change, Command, EntryRules, Outcome, Reshard, Split, TxnStep};
+use kvstore_core::error::Error;
+use kvstore_storage::engine::{BATCH_BYTES_MAX, Reader, VALUE_BYTES_MAX, WriteBatch};
+use kvstore_storage::util::time::Timestamp;
+
 use super::disk_cost::{RewriteCost, rewrite_cost};
 use super::etcd::replay::is_replay;
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
@@ -35,12 +41,7 @@ use super::memory::{MemoryOverflow, MemoryPlan};
 use super::quotas::ChangedTenants;
 use super::retention::Retention;
 use super::{CommandBatch, EntryLimit, ShardHeader};
-use crate::command::etcd::EtcdCommand;
-use crate::command::{Change, Command, EntryRules, Outcome, Reshard, Split, TxnStep};
-use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{BATCH_BYTES_MAX, Reader, VALUE_BYTES_MAX, WriteBatch};
-use crate::util::time::Timestamp;
 
 /// Maximum bytes that the commands of one entry write. Changing it needs a new cluster version.
 pub(crate) const ENTRY_WRITE_BYTES_MAX: usize = BATCH_BYTES_MAX;

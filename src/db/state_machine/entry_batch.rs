@@ -1,7 +1,7 @@
 //! The write batch of one log entry, which may leave memory in parts while it is built.
 
-use crate::storage::WriteBatch;
-use crate::util::time::Timestamp;
+use kvstore_storage::engine::WriteBatch;
+use kvstore_storage::util::time::Timestamp;
 
 /// Receives the parts of a batch. It must keep them invisible to the entry's reads, and must report
 /// its errors only when the caller commits, because the entry may still discard the parts.

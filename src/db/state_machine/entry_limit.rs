@@ -1,11 +1,12 @@
 //! The limits of one log entry, and the error for a command that exceeds one of them.
 
+use kvstore_core::error::{Error, Reason};
+use kvstore_storage::engine::VALUE_BYTES_MAX;
+
 use super::change_log::ROW_BYTES_MAX;
 use super::entry::ENTRY_WRITE_BYTES_MAX;
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
 use super::work::{ENTRY_READ_BYTES_MAX, ENTRY_RETURNED_BYTES_MAX, ENTRY_WORK_BYTES_MAX};
-use crate::error::{Error, Reason};
-use crate::storage::VALUE_BYTES_MAX;
 
 /// The tags from this one on are memory limits. The tag includes the value, because the replies that
 /// release 0.5.0 can read have no other field for it.

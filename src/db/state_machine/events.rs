@@ -20,12 +20,12 @@
 //! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::{Record, Revision};
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 
 use super::record::{StoredDocument, revised_header};
-use crate::command::etcd::{Record, Revision};
-use crate::types::{Key, LeaseId, Value, Version};
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 const PUT_JSON: u8 = 1;
 const PUT_RAW: u8 = 2;

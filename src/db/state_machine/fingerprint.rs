@@ -6,10 +6,9 @@
 //!
 //! The hash is not cryptographic: it catches client mistakes, but not deliberate collisions.
 
+use kvstore_core::command::{Change, LeaseCommand, TtlSeconds, Txn, TxnStep};
+use kvstore_core::types::{Key, Value, Version};
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::command::{Change, LeaseCommand, TtlSeconds, Txn, TxnStep};
-use crate::types::{Key, Value, Version};
 
 /// Size of a fingerprint in bytes.
 pub(super) const FINGERPRINT_BYTES: usize = 16;

@@ -1,5 +1,9 @@
 //! Estimates the size of the rows that a resharding copies or rebuilds, from the engine's statistics.
 
+use kvstore_core::cluster::ShardLayout;
+use kvstore_core::error::Result;
+use kvstore_core::types::beyond_prefix;
+use kvstore_storage::engine::{Direction, KeyRange, RangeSize, Step, StorageEngine};
 use serde::{Deserialize, Serialize};
 
 use super::indexes::{ShardCatalog, ShardIndex};
@@ -9,11 +13,7 @@ use super::quotas::rows as quota_rows;
 use super::record::{self, DOCUMENT};
 use super::row_kinds::{Cost, ROW_KINDS};
 use super::row_router::RowRouter;
-use crate::cluster::ShardLayout;
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{Direction, KeyRange, RangeSize, Step, StorageEngine};
-use crate::types::beyond_prefix;
 
 /// The size of a row in a table or a log entry, beyond its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 16;

@@ -12,14 +12,15 @@
 //! Leases need no such rule, because only commands remove their keys, and only an open shard accepts
 //! those commands.
 
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{Direction, KeyRange};
+use kvstore_storage::util::time::Timestamp;
+
 use super::change_log::{after, change_key, expiry_key, key_of, malformed, time_of};
 use super::events::expired_keys;
 use super::record::{EXPIRIES_END, EXPIRY, HISTORY, RowKey, document_key};
 use super::{ChangeLogBounds, CommandBatch, ShardHeader};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{Direction, KeyRange};
-use crate::util::time::Timestamp;
 
 /// Maximum number of stale expiry index rows that one step of a held clock removes. This exceeds the
 /// rows in a part of a copy, so no backlog builds up. Changing it needs a new cluster version.

@@ -20,18 +20,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use super::key_history::rows::VersionOperation;
-use super::record::{RowKey, StoredDocument, document_row};
-use crate::command::{
+use kvstore_core::command::{
     Attribution, Change, Command, CommitDecision, PrepareNumber, PrepareNumbers, TxnId, TxnOutcome,
     TxnStep, put_votes, read_votes,
 };
-use crate::error::{Error, Reason, Result};
-use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader};
-use crate::types::{Key, LeaseId, ShardId, Value, Version};
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, ShardId, Value, Version};
+use kvstore_storage::engine::{Direction, KeyRange, RESERVED_PREFIX, Reader};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
+
+use super::key_history::rows::VersionOperation;
+use super::record::{RowKey, StoredDocument, document_row};
 
 /// The key prefix of decision rows, and the exclusive end of their range.
 pub(super) const DECISION: [u8; 2] = [RESERVED_PREFIX, b'd'];
@@ -569,8 +569,9 @@ pub(super) fn malformed() -> Error {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::command::OperationResult;
+
     use super::*;
-    use crate::command::OperationResult;
 
     const TIME: Timestamp = Timestamp::from_millis(1_000);
 

@@ -3,15 +3,15 @@
 //! A copy has the same rows as the original, so [`read_changes`](super::read_changes) reads both.
 
 use bytes::Bytes;
+use kvstore_core::cluster::ChangePosition;
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::{Reader, WriteBatch};
+use kvstore_storage::util::time::Timestamp;
 
 use super::change_log::change_key;
 use super::record::HISTORY;
 use super::{ChangeLogBounds, Changes};
-use crate::cluster::ChangePosition;
-use crate::error::Result;
-use crate::storage::{Reader, WriteBatch};
-use crate::types::ShardId;
-use crate::util::time::Timestamp;
 
 const ENGINE_PREFIX: &str = "retired-log-";
 

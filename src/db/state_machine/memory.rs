@@ -6,12 +6,13 @@
 
 use std::cell::{Cell, LazyCell};
 
+use kvstore_core::cluster::{INDEXES_PER_KEY_MAX, TENANTS_PER_KEY_MAX};
+use kvstore_core::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn};
+use kvstore_core::command::{Change, Command, LeaseCommand, Operation, Txn, TxnStep, Update};
+use kvstore_core::error::{Error, Reason, Result};
+
 use super::entry_batch::{EntryBatch, PartSink};
 use super::{CommandBatch, ShardHeader, key_history, quotas};
-use crate::cluster::{INDEXES_PER_KEY_MAX, TENANTS_PER_KEY_MAX};
-use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn};
-use crate::command::{Change, Command, LeaseCommand, Operation, Txn, TxnStep, Update};
-use crate::error::{Error, Reason, Result};
 
 /// The memory for a key in one of the entry's maps, besides the key's own bytes.
 pub(super) const KEY_OVERHEAD_BYTES: usize = 288;

@@ -46,43 +46,41 @@ mod txn_step;
 mod update;
 pub(crate) mod work;
 
-pub use self::change_log::read_changes;
-pub use self::change_log::{ChangeLogBounds, Changes};
-pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, apply_entry_with};
-pub(crate) use self::entry_batch::PartSink;
-pub use self::entry_limit::EntryLimit;
-pub(crate) use self::entry_limit::write_too_large;
-pub use self::events::{Event, EventKind, decode_events};
-pub(crate) use self::events::{changed_keys, is_resync_marker};
-pub(crate) use self::fingerprint::Fingerprint;
-pub(crate) use self::held_expiry::expired_rows;
-pub use self::record::StoredRow;
-pub(crate) use self::split::{CopyProgress, ShardHeader};
-
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::command::{Change, Command, EntryRules, Outcome, TtlSeconds};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_storage::engine::{Reader, WriteBatch};
+use kvstore_storage::util::time::Timestamp;
 
 use self::change_log::ChangeLogWriter;
+pub use self::change_log::{ChangeLogBounds, Changes, read_changes};
 use self::documents::DocumentWrite;
+pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, apply_entry_with};
 use self::entry_batch::EntryBatch;
+pub(crate) use self::entry_batch::PartSink;
+pub use self::entry_limit::EntryLimit;
+pub(crate) use self::entry_limit::write_too_large;
 use self::etcd::RevisionWriter;
+pub use self::events::{Event, EventKind, decode_events};
+pub(crate) use self::events::{changed_keys, is_resync_marker};
+pub(crate) use self::fingerprint::Fingerprint;
+pub(crate) use self::held_expiry::expired_rows;
 use self::indexes::IndexWork;
 use self::key_history::HistoryWork;
 use self::key_history::rows::VersionOperation;
 use self::memory::MemoryPlan;
 use self::quotas::{ChangedTenants, QuotaWork};
+pub use self::record::StoredRow;
 use self::record::{RowKey, StoredDocument};
 use self::request_rows::RequestRecord;
 use self::retention::{PendingValue, Retention};
+pub(crate) use self::split::{CopyProgress, ShardHeader};
 use self::work::WorkBudget;
-use crate::command::{Change, Command, EntryRules, Outcome, TtlSeconds};
-use crate::error::{Error, Reason, Result};
-use crate::storage::{Reader, WriteBatch};
-use crate::types::{Key, LeaseId, Value, Version};
-use crate::util::time::Timestamp;
 
 /// Returns the last version that the shard has assigned, according to `engine`.
 ///

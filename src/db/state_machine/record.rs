@@ -26,18 +26,18 @@
 //!
 //! Numbers are little-endian, and tags are never renumbered. Older request rows lack the
 //! fingerprint or the key hash, and the request rows of batch puts have no key hash. The engine
-//! handles expiry ([`storage`](crate::storage)). Rows with the prefix `00` are not counted as keys.
+//! handles expiry ([`storage`](kvstore_storage::engine)). Rows with the prefix `00` are not counted as keys.
 
 use bytes::Bytes;
+use kvstore_core::cluster::key_hash;
+use kvstore_core::command::etcd::{Record, RecordMeta};
+use kvstore_core::command::{Change, LeaseOutcome, Outcome, Txn, TxnOutcome};
+use kvstore_core::types::{Key, LeaseId, RequestId, Value, Version};
+use kvstore_storage::engine::{APPEND_ONLY_PREFIX, RESERVED_PREFIX};
+use kvstore_storage::util::coding::{Cursor, put_slice};
 use smallvec::SmallVec;
 
 use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
-use crate::cluster::key_hash;
-use crate::command::etcd::{Record, RecordMeta};
-use crate::command::{Change, LeaseOutcome, Outcome, Txn, TxnOutcome};
-use crate::storage::{APPEND_ONLY_PREFIX, RESERVED_PREFIX};
-use crate::types::{Key, LeaseId, RequestId, Value, Version};
-use crate::util::coding::{Cursor, put_slice};
 
 /// First byte of document rows.
 pub const DOCUMENT: u8 = 1;
@@ -439,9 +439,10 @@ fn same_kind(change: &Change, outcome: &Outcome) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::command::OperationResult;
+    use kvstore_core::types::Key;
+
     use super::*;
-    use crate::command::OperationResult;
-    use crate::types::Key;
 
     #[test]
     fn json_and_raw_documents_round_trip() {

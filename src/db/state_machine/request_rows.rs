@@ -2,15 +2,15 @@
 //! their formats.
 
 use bytes::Bytes;
+use kvstore_core::command::{CopiedRow, Outcome};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{REQUEST_ID_KEPT, RequestId};
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::time::Timestamp;
 
 use super::coverage::Coverage;
 use super::record::{REQUEST, REQUESTS_END, RecordedOutcome, RowKey, request_key};
 use super::{CommandBatch, PendingRow, RowOverlay};
-use crate::command::{CopiedRow, Outcome};
-use crate::error::{Error, Reason, Result};
-use crate::storage::KeyRange;
-use crate::types::{REQUEST_ID_KEPT, RequestId};
-use crate::util::time::Timestamp;
 
 /// The value of a request row.
 #[derive(Debug, Clone, PartialEq, Eq)]

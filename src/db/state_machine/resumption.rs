@@ -6,17 +6,17 @@
 //! | a target's resumable copy | `00 73 72` | the attempt that began it, clock origin, next change number (8 each) |
 
 use bytes::Bytes;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Version};
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
 
 use super::CommandBatch;
 use super::leases::rows::{self as lease_rows, LEASE, LEASES_END};
 use super::record::{RowKey, SPLIT};
 use super::split::{self, SplitState, malformed};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::{Key, Version};
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
 
 const CHECKPOINT: [u8; 3] = [SPLIT[0], SPLIT[1], b'c'];
 const RESUMABLE: [u8; 3] = [SPLIT[0], SPLIT[1], b'r'];

@@ -5,10 +5,11 @@
 
 use std::cell::Cell;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, Value};
+
 use super::memory::KEY_OVERHEAD_BYTES;
 use super::{CommandBatch, record};
-use crate::error::{Error, Reason, Result};
-use crate::types::{Key, Value};
 
 /// Values up to this size are kept, because they include locks and the counters of leases.
 const SMALL_VALUE_BYTES: usize = 256;

@@ -1,12 +1,13 @@
 //! Applies a write with a request id at most once, and returns the recorded outcome to its retries.
 
+use kvstore_core::command::{Change, Command, Commit, Operation, Outcome};
+use kvstore_core::error::Result;
+use kvstore_core::types::RequestId;
+
 use super::CommandBatch;
 use super::coverage::{BatchMatch, Coverage};
 use super::record::RecordedOutcome;
 use super::request_rows::RequestRecord;
-use crate::command::{Change, Command, Commit, Operation, Outcome};
-use crate::error::Result;
-use crate::types::RequestId;
 
 impl CommandBatch<'_> {
     /// Applies the change of `command`, or returns the recorded outcome if it is an idempotent

@@ -3,8 +3,9 @@
 //!
 //! Replica snapshots, node copies and the checkpoints of a backup contain rows of every kind.
 
+use kvstore_storage::engine::RESERVED_PREFIX;
+
 use super::record::DOCUMENT;
-use crate::storage::RESERVED_PREFIX;
 
 /// How the target of a resharding or a restore gets the rows of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

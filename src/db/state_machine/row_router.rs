@@ -14,6 +14,9 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{ShardLayout, slice_of};
+use kvstore_core::command::{LeaseOutcome, Outcome, TxnOutcome, lease_hash};
+use kvstore_core::error::{Error, Reason, Result};
 
 use super::copied_history;
 use super::coverage::{Coverage, HashRange, WrittenRange};
@@ -22,9 +25,6 @@ use super::key_history::rows::HistoryRowKey;
 use super::leases::rows::{self as lease_rows, LeaseRow};
 use super::record::{DOCUMENT, REQUEST, RecordedOutcome, StoredDocument};
 use super::request_rows::RequestRecord;
-use crate::cluster::{ShardLayout, slice_of};
-use crate::command::{LeaseOutcome, Outcome, TxnOutcome, lease_hash};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 
 /// Routes the rows of one source.

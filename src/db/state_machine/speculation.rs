@@ -4,11 +4,12 @@
 //! The reader may report any row as absent. An assertion that relates several rows must therefore
 //! allow for [`CommandBatch::is_speculative`].
 
+use kvstore_core::command::{Command, EntryRules, Operation};
+use kvstore_storage::engine::Reader;
+use kvstore_storage::util::time::Timestamp;
+
 use super::memory::MemoryPlan;
 use super::{CommandBatch, ShardHeader};
-use crate::command::{Command, EntryRules, Operation};
-use crate::storage::Reader;
-use crate::util::time::Timestamp;
 
 /// Executes `commands` within the limits of one entry and `bytes_max` of memory, and discards their
 /// effects and errors.

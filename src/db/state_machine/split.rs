@@ -12,19 +12,20 @@
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
 
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::command::{Reshard, Split};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{SHARDS_MAX, Version};
+use kvstore_storage::engine::{Reader, WriteBatch};
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
+
 use super::change_log::ChangeLogBounds;
 use super::indexes::ShardCatalog;
 use super::key_history::HistoryClock;
 use super::locks::UnresolvedCounts;
 use super::quotas::rows::ShardQuotas;
 use super::record::{RowKey, SPLIT};
-use crate::cluster::HistoryCatalog;
-use crate::command::{Reshard, Split};
-use crate::error::{Error, Reason, Result};
-use crate::storage::{Reader, WriteBatch};
-use crate::types::{SHARDS_MAX, Version};
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
 
 const OPEN: u8 = 1;
 const CLOSED: u8 = 2;

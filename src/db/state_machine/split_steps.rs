@@ -3,6 +3,11 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::{CopiedRow, Reshard, Split};
+use kvstore_core::error::Result;
+use kvstore_core::types::Version;
+use kvstore_storage::util::time::Timestamp;
+
 use super::documents::DocumentWrite;
 use super::key_history::rows::HistoryRowKey;
 use super::locks::{self, UnresolvedCounts};
@@ -10,11 +15,7 @@ use super::record::{self, RowKey, StoredDocument};
 use super::request_rows::{self, RequestRecord};
 use super::split::{self, SplitState};
 use super::{CommandBatch, PendingRow, RowOverlay, etcd, leases};
-use crate::command::{CopiedRow, Reshard, Split};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::types::Version;
-use crate::util::time::Timestamp;
 
 impl CommandBatch<'_> {
     /// Applies a step. Returns false if the step is rejected.

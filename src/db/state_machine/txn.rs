@@ -4,17 +4,18 @@
 //! Every operation is validated before the first write, because a batch cannot be rolled back. This
 //! makes a transaction atomic.
 
+use kvstore_core::command::{
+    Condition, FoundValue, Operation, OperationError, OperationResult, Outcome, Predicate, Txn,
+    TxnOutcome,
+};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_storage::util::time::Timestamp;
+
 use super::key_history::rows::VersionOperation;
 use super::quotas::check_balances;
 use super::update::json_of;
 use super::{CommandBatch, Lifetime, PendingRow, record};
-use crate::command::{
-    Condition, FoundValue, Operation, OperationError, OperationResult, Outcome, Predicate, Txn,
-    TxnOutcome,
-};
-use crate::error::Result;
-use crate::types::{Key, LeaseId, Value, Version};
-use crate::util::time::Timestamp;
 
 /// The get operations of a retried transaction may return this many bytes, even if the
 /// transaction's own limit is lower. The value exceeds the default page size, so that a retry does

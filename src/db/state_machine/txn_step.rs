@@ -1,5 +1,5 @@
 //! Applies the two-phase commit steps of a cross-shard transaction
-//! (`internal/core/src/command/txn_step.rs`). The transaction's primary shard stores the commit
+//! (`src/core/command/txn_step.rs`). The transaction's primary shard stores the commit
 //! decision.
 //!
 //! * A locked document cannot be changed by other commands and does not expire. Everything that a
@@ -16,6 +16,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::command::{
+    Change, Command, Commit, CommitDecision, DetailedStep, EntryRules, OperationResult, Outcome,
+    Prepare, PrepareNumbers, QuotaFindings, QuotaViolation, TxnId, TxnOutcome, TxnStep,
+    TxnStepResult,
+};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Version};
+use kvstore_storage::util::time::Timestamp;
 
 use super::key_history::IntentChange;
 use super::key_history::rows::VersionOperation;
@@ -28,15 +36,7 @@ use super::request_rows::RequestRecord;
 use super::retries::merged_commit;
 use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, Removal};
-use crate::command::{
-    Change, Command, Commit, CommitDecision, DetailedStep, EntryRules, OperationResult, Outcome,
-    Prepare, PrepareNumbers, QuotaFindings, QuotaViolation, TxnId, TxnOutcome, TxnStep,
-    TxnStepResult,
-};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::types::{Key, Version};
-use crate::util::time::Timestamp;
 
 /// Maximum time between the primary shard's current time and a transaction's commit deadline. This
 /// bounds how long commit and abort decisions must be retained. A commit with a later deadline is

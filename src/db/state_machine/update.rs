@@ -8,15 +8,15 @@
 //! backlog of expiries holds the clock back, an update may therefore keep an expiry time that lies
 //! before the entry's timestamp. The key then expires with the rest of the backlog.
 
+use kvstore_core::command::{LeaseError, OperationError, Update};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Value, Version};
 use kvstore_json::{Limits, PatchError};
+use kvstore_storage::util::time::Timestamp;
 
 use super::documents::DocumentWrite;
 use super::txn::{LiveDocument, StoreKind, ValidatedOperation, add};
 use super::{CommandBatch, Lifetime};
-use crate::command::{LeaseError, OperationError, Update};
-use crate::error::Result;
-use crate::types::{Key, Value, Version};
-use crate::util::time::Timestamp;
 
 impl CommandBatch<'_> {
     /// Performs the reads of an update, and computes what it writes.

@@ -2,9 +2,9 @@
 
 use std::io::ErrorKind;
 
-use kvstore_storage::storage::lsm::{LsmEnvironment, LsmOptions};
-use kvstore_storage::storage::testing::{put, rows};
-use kvstore_storage::storage::{self, Durability, Environment as _, StorageEngine};
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::engine::testing::{put, rows};
+use kvstore_storage::engine::{self, Durability, Environment as _, StorageEngine};
 use kvstore_storage::util::fs::replace_file;
 use kvstore_storage::util::fs::sim::{Effect, Fault, Operation, Trigger};
 
@@ -21,13 +21,13 @@ fn finish(converter: &mut Converter) {
     assert!((0..1_000).any(|_| converter.step().expect("converts").is_none()));
 }
 
-fn open(fs: Arc<dyn FileSystem>, seed: u64) -> storage::Result<Arc<dyn StorageEngine>> {
+fn open(fs: Arc<dyn FileSystem>, seed: u64) -> engine::Result<Arc<dyn StorageEngine>> {
     LsmEnvironment::open(fs, "/data", LsmOptions { threads: 0, ..LsmOptions::tiny(seed) })?
         .open("a")
 }
 
 /// Durably writes row `number`, and flushes every other row to a table.
-fn add_row(engine: &dyn StorageEngine, number: usize) -> storage::Result<()> {
+fn add_row(engine: &dyn StorageEngine, number: usize) -> engine::Result<()> {
     engine.write(&put(format!("k{number:03}").as_bytes(), MARKER), Durability::Sync)?;
     if number % 2 == 1 { engine.flush() } else { Ok(()) }
 }
@@ -163,7 +163,7 @@ fn full_disk_does_not_extend_a_reopened_manifest() {
     disk.inject(Fault { trigger, effect: Effect::DiskFull });
 
     let error = engine.flush().expect_err("the edit needs a new manifest");
-    assert!(matches!(error, storage::Error::DiskFull { .. }), "{error}");
+    assert!(matches!(error, engine::Error::DiskFull { .. }), "{error}");
 
     disk.clear_faults();
     engine.flush().expect("flushes");
@@ -194,5 +194,5 @@ fn scrub_reports_the_corrupt_header_of_an_open_table() {
 
     let mut scrub = engine.scrub().expect("the LSM engine scrubs");
     let error = std::iter::from_fn(|| scrub.step().transpose()).find_map(Result::err);
-    assert!(matches!(error, Some(storage::Error::Corruption { .. })), "{error:?}");
+    assert!(matches!(error, Some(engine::Error::Corruption { .. })), "{error:?}");
 }

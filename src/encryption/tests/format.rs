@@ -2,14 +2,14 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 
-use kvstore_storage::storage::testing::property;
+use kvstore_storage::engine::testing::property;
 use proptest::collection::vec;
 use proptest::prelude::any;
 
 use super::*;
 
 /// Written with Python's `cryptography` package, with the key `OLD`.
-const FIXTURE: &[u8] = include_bytes!("../../../../tests/fixtures/encrypted-file-1");
+const FIXTURE: &[u8] = include_bytes!("../../../tests/fixtures/encrypted-file-1");
 
 #[test]
 fn file_of_an_independent_implementation_is_readable() {

@@ -10,15 +10,15 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
+use kvstore_core::cluster::{
+    Incarnation, JoiningNode, MembershipState, NAME_BYTES_MAX, NodeName, Release, Weight, Zone,
+    is_name,
+};
 
 use super::handshake::{MEMBERS_MAX, write_member};
 use super::rejection::{PeerRejection, Reason};
 use super::sessions::Session;
-use crate::cluster::{
-    Incarnation, JoiningNode, MembershipState, NAME_BYTES_MAX, NodeName, Release, Weight, Zone,
-    is_name,
-};
-use crate::net::Endpoint;
+use crate::Endpoint;
 use crate::proto::raft::{JoinRequest, JoinResponse, MemberAddress};
 
 /// Maximum length of an address: a host name, a colon and a port.
@@ -27,7 +27,7 @@ const ADDRESS_BYTES_MAX: usize = 253 + 6;
 /// The membership after a node has been admitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionResult {
-    /// The [`revision`](crate::cluster::ClusterIdentity::revision) of this member list. It is
+    /// The [`revision`](kvstore_core::cluster::ClusterIdentity::revision) of this member list. It is
     /// higher than the revision of any earlier list that did not contain the new node.
     pub revision: u64,
     /// All members, including the new node, each with its incarnation (the unique id of its data

@@ -21,13 +21,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{ClusterIdentity, MembershipState, NodeName};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::dial::{DialError, dial};
 use super::handshake::{Claim, Peer, check};
 use super::local::LocalPeer;
 use super::rejection::{PeerRejection, Reason};
-use crate::cluster::{ClusterIdentity, MembershipState, NodeName};
 
 /// Maximum delay between rounds of handshakes. The actual delay is random, from 50 % to 100 % of
 /// this value.

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kvstore_core::cluster::NodeName;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::crash_hints::CrashHints;
-use crate::cluster::NodeName;
-use crate::net::refuses_connections;
+use crate::refuses_connections;
 
 /// The times after the end of the last stream at which probes start. An exiting process closes its
 /// sockets one by one, so its listener may still accept or drop the first probes.

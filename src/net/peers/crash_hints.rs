@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::cluster::NodeName;
 use tokio::sync::watch;
-
-use crate::cluster::NodeName;
 
 /// The peers that closed all their connections, then refused a new one, and have not reconnected
 /// since. Clones share the set.

@@ -9,6 +9,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kvstore_core::cluster::NodeName;
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -24,14 +26,12 @@ use super::rejection::{PeerRejection, Reason, describe};
 use super::tls_info::TlsInfo;
 use super::wire::{Io, Reader, Writer, greet};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
-use crate::cluster::NodeName;
-use crate::net::tls::{Trust, TrustWatch, connect_secured, drain_lead, speaks_no_tls};
-use crate::net::{Endpoint, KeepAlive, connect, open_over};
 use crate::proto::raft::raft_service_client::RaftServiceClient;
 use crate::proto::raft::{
     ExchangeResponse, HandshakeRequest, HandshakeResponse, handshake_request, handshake_response,
 };
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
+use crate::tls::{Trust, TrustWatch, connect_secured, drain_lead, speaks_no_tls};
+use crate::{Endpoint, KeepAlive, connect, open_over};
 
 /// The timeout for connecting and completing the handshake, and separately for opening a stream.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -23,16 +23,16 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
+use kvstore_core::cluster::NodeName;
+use kvstore_core::telemetry::Tracer;
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES, wake_after_other_tasks};
 use super::crash_detector::StreamGuard;
 use super::rejection::PeerRejection;
 use super::traced::work_for;
-use crate::cluster::NodeName;
+use crate::peers::transport::{IN_FLIGHT_BYTES_MAX, Receiver};
 use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
-use crate::telemetry::Tracer;
-use crate::transport::{IN_FLIGHT_BYTES_MAX, Receiver};
 
 /// How often a batch of replies may yield to other tasks before it is sent.
 const YIELDS_MAX: u32 = 16;

@@ -12,10 +12,10 @@ use futures::StreamExt as _;
 use futures::future::join;
 use tokio::io::{AsyncWriteExt as _, duplex, sink};
 
-use crate::handshake::ServerHandshake;
+use crate::peers::handshake::ServerHandshake;
+use crate::peers::wire::{GREETING, greet};
 use crate::proto::peer_codec::{PeerMessage, decode};
 use crate::proto::raft::{ExchangeRequest, HandshakeRequest, HandshakeResponse, handshake_request};
-use crate::wire::{GREETING, greet};
 
 /// The input is read a second time in pieces of this size, which is small enough to split the
 /// 4-byte length prefixes.

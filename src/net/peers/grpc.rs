@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::NodeName;
+use kvstore_storage::util::fs::FileSystem;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -18,9 +20,7 @@ use super::files::OutgoingTransfers;
 use super::link::Link;
 use super::local::LocalPeer;
 use super::progress::Progress;
-use crate::cluster::NodeName;
-use crate::transport::{CrashHints, Failure, Lane, Transport};
-use crate::util::fs::FileSystem;
+use crate::peers::transport::{CrashHints, Failure, Lane, Transport};
 
 /// The timeout for probing a node to which there is no connection yet.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

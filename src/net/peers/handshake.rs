@@ -51,15 +51,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use kvstore_core::cluster::{
+    ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
+};
+use kvstore_storage::util::coding::{put_slice, put_varint};
 use sha2::Sha256;
 use uuid::Uuid;
 
 use super::rejection::{PeerRejection, Reason};
-use crate::cluster::{
-    ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
-};
 use crate::proto::raft::{Challenge, Hello, Member, Proof, Welcome};
-use crate::util::coding::{put_slice, put_varint};
 
 /// Version of a handshake over a plain connection.
 const PLAIN: u32 = 2;
@@ -159,7 +159,7 @@ impl Secret {
         }
         let message = format!(
             "the cluster secrets differ, or a proxy between the two nodes terminates TLS; the file {} in kvstore.security.dir must have at least one secret (line) in common on all nodes, and nodes must connect to each other directly",
-            crate::net::tls::SECRET
+            crate::tls::SECRET
         );
         PeerRejection::new(Reason::SecretsDiffer, message)
     }

@@ -14,6 +14,7 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -22,8 +23,7 @@ use super::handshake::{MEMBERS_MAX, PeerIdentity, read_member};
 use super::local::{Addresses, LocalPeer};
 use super::rejection::{PeerRejection, Reason};
 use super::service::ADMIT_TIMEOUT;
-use crate::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
-use crate::net::Endpoint;
+use crate::Endpoint;
 use crate::proto::raft::{self, JoinRequest, JoinResponse};
 
 /// Maximum delay between rounds of join requests. The actual delay is random, from 50 % to 100 % of
@@ -217,9 +217,10 @@ fn read(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::Incarnation;
+
     use super::*;
-    use crate::cluster::Incarnation;
-    use crate::handshake::write_member;
+    use crate::peers::handshake::write_member;
     use crate::proto::raft::{Member, MemberAddress};
 
     fn incarnation(number: u128) -> Incarnation {

@@ -31,6 +31,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
+use kvstore_core::cluster::NodeName;
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -46,11 +48,9 @@ use super::grpc::SentBytes;
 use super::local::LocalPeer;
 use super::rejection::describe;
 use super::round_trip::RoundTrip;
-use crate::cluster::NodeName;
-use crate::net::Endpoint;
+use crate::Endpoint;
+use crate::peers::transport::{Failure, IN_FLIGHT_BYTES_MAX, Lane};
 use crate::proto::raft::{ExchangeRequest, ExchangeResponse, Frame};
-use crate::transport::{Failure, IN_FLIGHT_BYTES_MAX, Lane};
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// When a call times out, the stream is closed if it has delivered no reply to any call for this
 /// long.
@@ -228,7 +228,7 @@ impl Link {
     }
 
     /// Queues a message and returns a future for its reply, as specified by
-    /// [`Transport::call_for`](crate::transport::Transport::call_for).
+    /// [`Transport::call_for`](crate::peers::transport::Transport::call_for).
     pub(super) fn call(
         &self,
         message: Bytes,

@@ -14,6 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -25,9 +26,8 @@ use super::other_cluster::ClusterEvidence;
 use super::rejection::{PeerRejection, Reason};
 use super::secret_mismatch::SecretMismatches;
 use super::tls_info::TlsInfo;
-use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
-use crate::net::Endpoint;
-use crate::net::tls::{ClusterSecrets, NodeSecurity};
+use crate::Endpoint;
+use crate::tls::{ClusterSecrets, NodeSecurity};
 
 /// How long the source address of a peer's connection is tried. Later, another host may have it.
 const SOURCE_LIFETIME: Duration = Duration::from_mins(2);

@@ -74,10 +74,6 @@ mod traced;
 pub mod transport;
 mod wire;
 
-use kvstore_internal_core::{cluster, telemetry};
-use kvstore_internal_net::{net, proto};
-use kvstore_storage::util;
-
 pub use self::admit::{AdmissionHandler, AdmissionResult};
 pub use self::bootstrap::form;
 pub use self::grpc::{PeerTransport, SentBytes};

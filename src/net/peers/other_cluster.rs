@@ -13,14 +13,14 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use kvstore_core::cluster::{MembershipState, NodeName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::local::LocalPeer;
-use crate::cluster::{MembershipState, NodeName};
-use crate::net::Endpoint;
+use crate::Endpoint;
 
 /// How long a member reports a contact. A survivor needs up to 10 s to try all addresses of a peer.
 const CONTACT_TTL: Duration = Duration::from_secs(15);

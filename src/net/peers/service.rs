@@ -22,6 +22,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, stream};
+use kvstore_core::telemetry::Tracer;
+use kvstore_storage::util::fs::FileSystem;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -42,14 +44,12 @@ use super::rejection::{PeerRejection, Reason};
 use super::sessions::{Session, Sessions};
 use super::tls_info::TlsInfo;
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
+use crate::peers::transport::Receiver;
 use crate::proto::raft::raft_service_server::{RaftService, RaftServiceServer};
 use crate::proto::raft::{
     ExchangeRequest, HandshakeRequest, HandshakeResponse, JoinRequest, JoinResponse,
     SendFilesRequest, SendFilesResponse,
 };
-use crate::telemetry::Tracer;
-use crate::transport::Receiver;
-use crate::util::fs::FileSystem;
 
 /// Maximum number of concurrent join requests.
 const ADMISSIONS_MAX: usize = 8;
@@ -365,15 +365,17 @@ impl PeerService {
 mod tests {
     use std::collections::BTreeMap;
 
+    use kvstore_core::cluster::{
+        ClusterIdentity, Incarnation, JoiningNode, MembershipState, NodeName,
+    };
+    use kvstore_storage::util::fs::RealFileSystem;
     use tokio::sync::watch;
     use tokio::task::JoinHandle;
     use uuid::Uuid;
 
     use super::*;
-    use crate::cluster::{ClusterIdentity, Incarnation, JoiningNode, MembershipState, NodeName};
-    use crate::handshake::{Claim, MEMBERS_MAX};
-    use crate::util::fs::RealFileSystem;
-    use crate::{AdmissionResult, PeerIdentity, Secret};
+    use crate::peers::handshake::{Claim, MEMBERS_MAX};
+    use crate::peers::{AdmissionResult, PeerIdentity, Secret};
 
     /// An admission handler that blocks until the test releases it.
     #[derive(Default)]

@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{Incarnation, MembershipState, NodeName};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::handshake::{Claim, check, random_bytes};
 use super::rejection::{PeerRejection, Reason};
-use crate::cluster::{Incarnation, MembershipState, NodeName};
 
 /// Maximum number of unused tokens; beyond it, the oldest is evicted. Only nodes that know the
 /// secret can obtain tokens.

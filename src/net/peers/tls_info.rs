@@ -1,8 +1,9 @@
 //! The properties of a TLS connection that peer authentication uses.
 
-use crate::cluster::NodeName;
-use crate::net::tls::{Stream, facts, is_of_node, key_of};
-use crate::rejection::{PeerRejection, Reason};
+use kvstore_core::cluster::NodeName;
+
+use crate::peers::rejection::{PeerRejection, Reason};
+use crate::tls::{Stream, facts, is_of_node, key_of};
 
 /// The channel binding and peer certificate names of a TLS connection between nodes.
 #[derive(Clone, PartialEq, Eq)]

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-
-use crate::cluster::NodeName;
-use crate::telemetry::Tracer;
-use crate::telemetry::traces::current::Call;
-use crate::telemetry::traces::{ActiveSpan, AttributeValue, SpanId, TraceContext};
+use kvstore_core::cluster::NodeName;
+use kvstore_core::telemetry::Tracer;
+use kvstore_core::telemetry::traces::current::Call;
+use kvstore_core::telemetry::traces::{ActiveSpan, AttributeValue, SpanId, TraceContext};
 
 /// Runs the handler of a peer's message, and records a span for each trace context that came with
 /// the message. For a message without trace contexts, the overhead is one comparison.
@@ -44,10 +43,10 @@ pub(super) fn work_for(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::telemetry::traces::{TraceId, current};
     use prometheus::IntCounter;
 
     use super::*;
-    use crate::telemetry::traces::{TraceId, current};
 
     fn call() -> TraceContext {
         TraceContext { trace: TraceId::random(), span: SpanId::random(), state: "a=1".to_owned() }

@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::NodeName;
 
-use crate::cluster::NodeName;
-pub use crate::crash_hints::CrashHints;
-use crate::progress::Progress;
+pub use crate::peers::crash_hints::CrashHints;
+use crate::peers::progress::Progress;
 
 /// Maximum total size of the requests awaiting replies, per node and lane (traffic class).
 pub const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
@@ -69,7 +69,7 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Like [`Self::call`], for forwarding client requests. `traced` holds the trace contexts of
     /// the traced requests, so that the remote node can add its spans
-    /// ([`traces`](crate::telemetry::traces)).
+    /// ([`traces`](kvstore_core::telemetry::traces)).
     fn call_for(
         &self,
         node: &NodeName,

@@ -26,9 +26,11 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::io::{ReadHalf, WriteHalf};
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf,
+};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tonic::Status;
@@ -36,7 +38,6 @@ use tonic::Status;
 use super::rejection::PeerRejection;
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::proto::peer_codec::{PeerMessage, decode};
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// The preamble that both sides send on a direct lane (a peer connection without HTTP/2). Its first
 /// byte identifies the protocol, because neither HTTP/2 nor TLS starts with `k`. A server that does

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kvstore_storage::util::time::Timestamp;
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use super::issue::{BACKDATE, LIFETIME};
-use crate::util::time::Timestamp;
 
 /// The relevant fields of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]

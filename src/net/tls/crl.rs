@@ -15,6 +15,7 @@ use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use kvstore_storage::util::time::Timestamp;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::asn1_rs::{Any, FromDer as _};
@@ -26,7 +27,6 @@ use x509_parser::revocation_list::CertificateRevocationList;
 use super::path::{PathCertificate, comparable, quote, timestamp};
 use super::signed::{SEQUENCE, SignedData};
 use super::without_byte_order_marks;
-use crate::util::time::Timestamp;
 
 const MALFORMED: &str = "is not a complete revocation list in PEM, DER or Base64; check it with `openssl crl -noout -text`";
 

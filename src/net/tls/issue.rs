@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use kvstore_storage::util::time::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SignatureAlgorithm,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-
-use crate::util::time::Timestamp;
 
 /// The algorithm of all keys: the fastest that every client supports. It is set explicitly because
 /// rcgen's default depends on the crypto backend.
@@ -172,7 +171,7 @@ mod tests {
         let issued = authority.issue(&Subject::User("ada".to_owned()), now).expect("made");
         let read = |pem: &str| {
             let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).expect("one");
-            crate::net::tls::facts(&certificate).expect("it can be read")
+            crate::tls::facts(&certificate).expect("it can be read")
         };
         let facts = read(&issued.certificate);
         assert_eq!(facts.made(), Timestamp::from_millis(1_800_000_001_000), "never too old");

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use kvstore_client::tls::caller::{builder, system_authorities};
+use kvstore_storage::util::time::Timestamp;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
@@ -36,7 +37,6 @@ use super::{
     CA, CERTIFICATE, CertificateInfo, ClientVerifier, Files, ISSUER_CA, Identity, SECRET,
     SecurityDirError, content, describe_certificate, provider,
 };
-use crate::util::time::Timestamp;
 
 /// The ALPN protocol id of node-to-node connections.
 pub const PEER_PROTOCOL: &[u8] = b"kvstore-peer";

@@ -5,13 +5,13 @@
 
 use std::fmt;
 
+use kvstore_storage::util::time::Timestamp;
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{
     ASN1Time, FromDer as _, ParsedExtension, X509Certificate, X509Name, X509Version,
 };
 
 use super::signed::{SEQUENCE, SignedData, elements};
-use crate::util::time::Timestamp;
 
 /// Maximum length of a subject or a serial number in a message, because anyone can present one.
 const SHOWN_CHARS_MAX: usize = 200;

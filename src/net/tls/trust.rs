@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use kvstore_storage::util::time::Timestamp;
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, DistinguishedName, OtherError};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
@@ -15,7 +16,6 @@ use super::crl::RevocationList;
 use super::path::PathCertificate;
 use super::version1::Version1;
 use super::{CA, Files, NodeFiles, REVOCATIONS, SecurityDirError, content, provider};
-use crate::util::time::Timestamp;
 
 /// The role in which a certificate is presented.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,20 +3,17 @@
 use std::pin::Pin;
 
 use futures::{Stream, StreamExt as _, stream};
-use tonic::Status;
-use uuid::Uuid;
-
-use super::handlers::Handler;
-use super::{AdminApi, CLUSTER, changes};
-use crate::access::{Caller, ChangeRecord, Document, Grant, Permission};
-use crate::api::admin::cluster::UserMutation;
-use crate::api::admin::load::check_last_version;
-use crate::api::kv::validate;
-use crate::api::status;
-use crate::backup::{Agent, FilePart, PART_BYTES, ShardCheckpoint, copy, key_group_rule};
-use crate::cluster::{Capability, NodeName, TransitionError};
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{
+use kvstore_api::admin::changes;
+use kvstore_api::admin::cluster::UserMutation;
+use kvstore_api::admin::load::check_last_version;
+use kvstore_api::kv::validate;
+use kvstore_api::status;
+use kvstore_backup::{Agent, FilePart, PART_BYTES, ShardCheckpoint, copy, key_group_rule};
+use kvstore_core::access::{Caller, ChangeRecord, Document, Grant, Permission};
+use kvstore_core::cluster::{Capability, NodeName, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Version;
+use kvstore_net::proto::admin::{
     BackupFile, BackupRevocations, BackupSchedule, BackupShard, BeginBackupRequest,
     BeginBackupResponse, BeginRestoreRequest, BeginRestoreResponse, CreateBackupResponse,
     EndBackupRequest, EndRestoreRequest, KeyGroupRule, ListBackupsRequest, ListBackupsResponse,
@@ -24,8 +21,12 @@ use crate::proto::admin::{
     RestoreMetadataRequest, RestoreMetadataResponse, RestoredSlice, UpdateClusterSettingsRequest,
     VerifyBackupFileRequest, VerifyBackupFileResponse,
 };
-use crate::types::Version;
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
+use tonic::Status;
+use uuid::Uuid;
+
+use super::handlers::Handler;
+use super::{AdminApi, CLUSTER};
 
 /// Number of file chunks to read ahead of the client.
 const READ_AHEAD: usize = 2;

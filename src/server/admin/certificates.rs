@@ -1,11 +1,12 @@
 //! The gRPC handlers that revoke and allow single client certificates.
 
-use super::handlers::Handler;
-use crate::error::Result;
-use crate::proto::admin::{
+use kvstore_core::error::Result;
+use kvstore_net::proto::admin::{
     AllowCertificatesRequest, AllowCertificatesResponse, ReinstateCertificateRequest,
     ReinstateCertificateResponse, RevokeCertificateRequest, RevokeCertificateResponse,
 };
+
+use super::handlers::Handler;
 
 impl Handler<'_> {
     pub(super) async fn revoke_certificate(

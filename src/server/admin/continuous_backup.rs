@@ -1,14 +1,16 @@
 //! The RPCs of continuous backup.
 
-use super::handlers::Handler;
-use super::{AdminApi, CLUSTER, changes};
-use crate::access::Permission;
-use crate::api::admin::preconditions::Precondition;
-use crate::error::Result;
-use crate::proto::admin::{
+use kvstore_api::admin::changes;
+use kvstore_api::admin::preconditions::Precondition;
+use kvstore_core::access::Permission;
+use kvstore_core::error::Result;
+use kvstore_net::proto::admin::{
     GetContinuousBackupRequest, GetContinuousBackupResponse, SetContinuousBackupRequest,
     SetContinuousBackupResponse,
 };
+
+use super::handlers::Handler;
+use super::{AdminApi, CLUSTER};
 
 impl AdminApi {
     pub(super) async fn continuous_backup(

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::Health;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::inspect::peer::blocking;
-use crate::error::{Error, Reason, Result};
-use crate::telemetry::Health;
 
 /// Maximum number of threads that a hung disk can block.
 const THREADS_MAX: usize = 8;

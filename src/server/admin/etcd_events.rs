@@ -3,8 +3,8 @@
 //! etcd has no prefix delete: `etcdctl del --prefix a/` sends the range from `a/` to `a0`. The
 //! prefix is recovered when the event is listed, which also covers the events of older nodes.
 
-use crate::command::etcd::notation;
-use crate::node::events::Event;
+use kvstore_core::command::etcd::notation;
+use kvstore_db::node::events::Event;
 
 /// Returns the description for admins. If the event's range is a prefix or all keys, adds the
 /// detail `prefix` or `all`. Details stay native keys, because programs read them.

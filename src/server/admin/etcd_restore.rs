@@ -1,13 +1,15 @@
 //! The RPCs that load a backup or a live etcd into a cluster in etcd mode.
 
-use super::handlers::Handler;
-use super::{AdminApi, CLUSTER, changes};
-use crate::api::admin::load::check_last_version;
-use crate::error::Result;
-use crate::proto::admin::{
+use kvstore_api::admin::changes;
+use kvstore_api::admin::load::check_last_version;
+use kvstore_core::error::Result;
+use kvstore_net::proto::admin::{
     EndMigrationRequest, EndMigrationResponse, GetEtcdModeResponse, VerifyMigrationRequest,
     VerifyMigrationResponse,
 };
+
+use super::handlers::Handler;
+use super::{AdminApi, CLUSTER};
 
 impl AdminApi {
     pub(super) async fn describe_etcd_mode(&self) -> Result<GetEtcdModeResponse> {

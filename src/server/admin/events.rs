@@ -1,14 +1,15 @@
 //! Lists the cluster's events, and records restores.
 
-use super::handlers::Handler;
-use super::{CLUSTER, etcd_events};
-use crate::access::{Permission, allow};
-use crate::error::{Error, Reason, Result};
-use crate::node::events::{Event, EventKind};
-use crate::proto::admin::{
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::events::{Event, EventKind};
+use kvstore_net::proto::admin::{
     ClusterEvent, ListEventsRequest, ListEventsResponse, RecordRestoreRequest,
     RecordRestoreResponse,
 };
+
+use super::handlers::Handler;
+use super::{CLUSTER, etcd_events};
 
 /// The default number of events in a response.
 const LIMIT_DEFAULT: u32 = 100;

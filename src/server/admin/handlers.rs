@@ -1,20 +1,19 @@
 //! The handlers of `AdminService` that authorize their own callers, mostly for audited changes.
 
 use http::HeaderMap;
-use tonic::Request;
-
-use super::{AdminApi, CLUSTER, backups, changes, settings, users};
-use crate::access::Caller;
-use crate::access::Permission::Admin;
-use crate::access::{Grant, Permission};
-use crate::api::admin::preconditions::Precondition;
-use crate::api::call;
-use crate::api::kv::validate;
-use crate::api::memory::CallMemory;
-use crate::api::middleware::admin_call::{begin_change, describe_change};
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{
+use kvstore_api::admin::preconditions::Precondition;
+use kvstore_api::admin::{changes, users};
+use kvstore_api::call;
+use kvstore_api::kv::validate;
+use kvstore_api::memory::CallMemory;
+use kvstore_api::middleware::admin_call::{begin_change, describe_change};
+use kvstore_core::access::Permission::Admin;
+use kvstore_core::access::{Caller, Grant, Permission};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::proto::admin::{
     AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, CompactRequest,
     CompactResponse, CreateBackupRequest, CreateBackupResponse, DeleteRoleRequest,
     DeleteRoleResponse, DeleteTokenRequest, DeleteTokenResponse, DeleteUserRequest,
@@ -27,8 +26,9 @@ use crate::proto::admin::{
     StartCheckRequest, StartCheckResponse, UpdateClusterSettingsRequest,
     UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
 };
-use crate::tasks::spawn_blocking;
-use crate::types::ShardId;
+use tonic::Request;
+
+use super::{AdminApi, CLUSTER, backups, settings};
 
 /// Handles one call, whose caller has yet to be authorized.
 pub(super) struct Handler<'a> {

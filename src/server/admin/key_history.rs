@@ -1,19 +1,20 @@
 //! The RPCs that return the revisions of a cluster in etcd mode, and the history of a key.
 
-use super::handlers::Handler;
-use crate::access::Permission;
-use crate::api::Member;
-use crate::api::call::Call;
-use crate::api::kv::validate;
-use crate::cluster::Capability;
-use crate::command::etcd::{Record, Revision};
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{
+use kvstore_api::Member;
+use kvstore_api::call::Call;
+use kvstore_api::kv::validate;
+use kvstore_core::access::Permission;
+use kvstore_core::cluster::Capability;
+use kvstore_core::command::etcd::{Record, Revision};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::LeaseId;
+use kvstore_db::router::{EtcdFailure, Freshness};
+use kvstore_db::state_machine::etcd::{KeyHistoryQuery, PAGE_BYTES};
+use kvstore_net::proto::admin::{
     GetKeyHistoryRequest, GetKeyHistoryResponse, GetKeyspaceRequest, GetKeyspaceResponse, KeyChange,
 };
-use crate::router::{EtcdFailure, Freshness};
-use crate::state_machine::etcd::{KeyHistoryQuery, PAGE_BYTES};
-use crate::types::LeaseId;
+
+use super::handlers::Handler;
 
 /// The default number of changes in a page.
 const LIMIT_DEFAULT: u32 = 20;

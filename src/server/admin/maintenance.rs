@@ -2,24 +2,25 @@
 //! prediction for a history policy.
 
 use futures::future::{OptionFuture, join5};
-
-use super::handlers::Handler;
-use super::{AdminApi, CLUSTER, pending_split, split};
-use crate::access::Permission;
-use crate::api::admin::member::Member;
-use crate::api::call::Call;
-use crate::api::kv::validate;
-use crate::api::middleware::admin_call::describe_change;
-use crate::cluster::{Capability, ClusterState, NodeName};
-use crate::error::{Error, Reason, Result};
-use crate::node::Node;
-use crate::proto::admin::{
+use kvstore_api::admin::member::Member;
+use kvstore_api::admin::split;
+use kvstore_api::call::Call;
+use kvstore_api::kv::validate;
+use kvstore_api::middleware::admin_call::describe_change;
+use kvstore_core::access::Permission;
+use kvstore_core::cluster::{Capability, ClusterState, NodeName};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::Node;
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::proto::admin::{
     CancelSplitRequest, CancelSplitResponse, CordonNodeRequest, CordonNodeResponse,
     GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, PredictHistoryRequest,
     PredictHistoryResponse, RevokeLeasesRequest, RevokeLeasesResponse, UncordonNodeRequest,
     UncordonNodeResponse,
 };
-use crate::raft::types::GroupId;
+
+use super::handlers::Handler;
+use super::{AdminApi, CLUSTER, pending_split};
 
 impl Handler<'_> {
     pub(super) async fn cordon_node(

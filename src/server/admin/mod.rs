@@ -39,24 +39,16 @@ mod table;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kvstore_internal_api as api;
-use kvstore_internal_backup as backup;
-use kvstore_internal_core::{access, cluster, command, error, telemetry, types};
-use kvstore_internal_db::{node, raft, router, state_machine, tasks};
-use kvstore_internal_net::proto;
-use kvstore_internal_peers as peers;
-use kvstore_storage::util;
+use kvstore_api::{Api, ClusterAdmin, status};
+use kvstore_backup::Agent;
+use kvstore_core::error::Error;
+use kvstore_core::telemetry::Health;
+use kvstore_net::proto::admin::ConfigValue;
 use tonic::Status;
 
 pub use self::inspect::history::add_histogram;
 pub use self::observe::{ObserveHandler, Observer, PeerNodes};
 pub use self::routes::grpc_routes;
-use crate::api::admin::{changes, split, users};
-use crate::api::{Api, ClusterAdmin, status};
-use crate::backup::Agent;
-use crate::error::Error;
-use crate::proto::admin::ConfigValue;
-use crate::telemetry::Health;
 
 /// The audit log's target for changes that affect the whole cluster.
 const CLUSTER: &str = "cluster";

@@ -18,18 +18,18 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all, ready};
+use kvstore_core::cluster::NodeName;
+use kvstore_core::telemetry::{self, Observation};
+use kvstore_db::node::Node;
+use kvstore_db::raft::ask::AskKind;
+use kvstore_net::peers::RequestHandler;
+use kvstore_net::proto::admin::{Alarm, NodeEncryption, NodeFigures, ObserveResponse, SilentNode};
 use prost::Message as _;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::inspect::history::MetricsHistory;
 use super::inspect::peer::Inspector;
-use crate::cluster::NodeName;
-use crate::node::Node;
-use crate::peers::RequestHandler;
-use crate::proto::admin::{Alarm, NodeEncryption, NodeFigures, ObserveResponse, SilentNode};
-use crate::raft::ask::AskKind;
-use crate::telemetry::{self, Observation};
 
 /// First byte of peer requests and responses.
 const KIND: u8 = AskKind::Observe as u8;

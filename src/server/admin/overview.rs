@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 
 use futures::future::join;
+use kvstore_api::admin::member::SPLITTING;
+use kvstore_api::admin::split;
+use kvstore_core::access::Grant;
+use kvstore_core::error::Result;
+use kvstore_core::telemetry::Status::Up;
+use kvstore_net::proto::admin::{ListNodesResponse, ListShardsResponse, Shard, StatusResponse};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 
 use super::maintenance::cluster_health;
-use super::{AdminApi, Operations, split};
-use crate::access::Grant;
-use crate::api::admin::member::SPLITTING;
-use crate::error::Result;
-use crate::proto::admin::{ListNodesResponse, ListShardsResponse, Shard, StatusResponse};
-use crate::telemetry::Status::Up;
-use crate::util::time::{Clock as _, SystemClock};
+use super::{AdminApi, Operations};
 
 /// A second attempt to measure the shards is needed only if the layout switches during the first.
 const MEASURE_ATTEMPTS: u32 = 2;

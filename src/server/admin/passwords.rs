@@ -1,14 +1,15 @@
 //! The RPCs for the passwords of etcd mode. No response, error or audit entry contains a hash.
 
-use super::AdminApi;
-use super::handlers::Handler;
-use crate::access::{ChangeRecord, check_password_hash};
-use crate::api::admin::cluster::UserMutation;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{
+use kvstore_api::admin::cluster::UserMutation;
+use kvstore_core::access::{ChangeRecord, check_password_hash};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::admin::{
     DeletePasswordRequest, DeletePasswordResponse, ListPasswordsResponse, SetPasswordRequest,
     SetPasswordResponse,
 };
+
+use super::AdminApi;
+use super::handlers::Handler;
 
 impl Handler<'_> {
     pub(super) async fn set_password(

@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use super::CLUSTER;
-use super::handlers::Handler;
-use crate::access::Permission;
-use crate::api::admin::member::Member;
-use crate::api::admin::split::rejected;
-use crate::backup::key_group_rule;
-use crate::cluster::{ClusterState, SplitRequest};
-use crate::error::{Error, Reason, Result};
-use crate::node::{Countdown, DiskNeed, Node, SplitPrediction};
-use crate::proto::admin::{
+use kvstore_api::admin::member::Member;
+use kvstore_api::admin::split::rejected;
+use kvstore_backup::key_group_rule;
+use kvstore_core::access::Permission;
+use kvstore_core::cluster::{ClusterState, SplitRequest};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::{Countdown, DiskNeed, Node, SplitPrediction};
+use kvstore_net::proto::admin::{
     PendingSplit, PostponeSplitRequest, PostponeSplitResponse, PredictSplitRequest,
     PredictSplitResponse, PredictedShard, ShardRecommendation, SplitDiskSpace,
 };
+
+use super::CLUSTER;
+use super::handlers::Handler;
 
 /// The longest postponement: 366 days.
 const POSTPONEMENT_SECONDS_MAX: u32 = 366 * 86_400;

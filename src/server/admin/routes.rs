@@ -1,17 +1,17 @@
 //! Assembles the gRPC services of a node.
 
+use kvstore_api::Api;
+use kvstore_api::admin::data_rpcs;
+use kvstore_api::grpc::routes::{Bounds, public_services};
+use kvstore_net::proto::admin::admin_service_server::AdminServiceServer;
+use kvstore_net::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
+use kvstore_net::proto::admin::history_backup_service_server::HistoryBackupServiceServer;
+use kvstore_net::proto::admin::maintenance_service_server::MaintenanceServiceServer;
+use kvstore_net::proto::admin::security_service_server::SecurityServiceServer;
 use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 
-use crate::AdminApi;
-use crate::api::Api;
-use crate::api::admin::data_rpcs;
-use crate::api::grpc::routes::{Bounds, public_services};
-use crate::proto::admin::admin_service_server::AdminServiceServer;
-use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
-use crate::proto::admin::history_backup_service_server::HistoryBackupServiceServer;
-use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
-use crate::proto::admin::security_service_server::SecurityServiceServer;
+use crate::admin::AdminApi;
 
 /// Returns the public services and the admin services.
 pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {

@@ -1,18 +1,18 @@
 //! The table of the admin services' RPCs. [`super::table`] explains its rows.
 
+use kvstore_api::admin::{data_rpcs, load};
+use kvstore_api::call;
+use kvstore_api::grpc::Reply;
+use kvstore_api::grpc::buffers::ResponseStream;
+use kvstore_api::kv::validate;
+use kvstore_core::access::Permission;
+use kvstore_net::proto::admin as pb;
+use kvstore_net::proto::raft::inspect_request::Query;
 use tonic::{Request, Response, Streaming};
 
 use super::handlers::Handler;
 use super::table::admin_services;
 use super::{AdminApi, backups, maintenance, reject, settings};
-use crate::access::Permission;
-use crate::api::admin::{data_rpcs, load};
-use crate::api::call;
-use crate::api::grpc::Reply;
-use crate::api::grpc::buffers::ResponseStream;
-use crate::api::kv::validate;
-use crate::proto::admin as pb;
-use crate::proto::raft::inspect_request::Query;
 
 admin_services! {
     service admin_service_server::AdminService {

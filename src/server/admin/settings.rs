@@ -1,9 +1,9 @@
 //! Reads and changes the cluster-wide settings.
 
-use crate::api::ClusterAdmin;
-use crate::api::admin::preconditions::Precondition;
-use crate::error::Result;
-use crate::proto::admin::{
+use kvstore_api::ClusterAdmin;
+use kvstore_api::admin::preconditions::Precondition;
+use kvstore_core::error::Result;
+use kvstore_net::proto::admin::{
     GetClusterSettingsResponse, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
 };
 

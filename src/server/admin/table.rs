@@ -23,7 +23,7 @@ macro_rules! admin_services {
         impl pb::$module::$service for AdminApi {
             $(type $stream = $output;)*
 
-            kvstore_internal_net::grpc_methods! {
+            kvstore_net::grpc_methods! {
                 $(async fn $f_method(admin: &AdminApi, request: Request<pb::$f_request>) -> Reply<pb::$f_response> {
                     let $granted = admin.api.authorize_rpc(stringify!($f_rpc), &request).map_err(reject)?;
                     let $admin = admin;

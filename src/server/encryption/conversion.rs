@@ -4,17 +4,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use encryption::Converter;
+use kvstore_config::NodeSettings;
+use kvstore_core::telemetry::Metrics;
+use kvstore_db::tasks::{spawn, spawn_blocking};
+use kvstore_encryption::Converter;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::report::{Progress, Reporter, without_keys};
-use crate::config::NodeSettings;
-use crate::server::cluster::Cluster;
-use crate::tasks::{spawn, spawn_blocking};
-use crate::telemetry::Metrics;
+use crate::cluster::Cluster;
 
 /// The pause after a failed step.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Starts the conversion and the reports on key usage, if the node has keys.
-pub(in crate::server) fn start(
+pub(crate) fn start(
     converter: Option<Converter>,
     settings: &NodeSettings,
     cluster: &Arc<Cluster>,

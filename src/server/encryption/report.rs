@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use encryption::{Inventory, KeyId, Keyring, PLAINTEXT};
+use kvstore_backup::{is_copy, is_unfinished_copy};
+use kvstore_config::NodeSettings;
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::telemetry::registration::int_gauges;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_encryption::{Inventory, KeyId, Keyring, PLAINTEXT};
+use kvstore_net::proto::admin::{KeyUsage, NodeEncryption};
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::encrypted_paths;
 use crate::admin::Observer;
-use crate::backup::{is_copy, is_unfinished_copy};
-use crate::config::NodeSettings;
-use crate::proto::admin::{KeyUsage, NodeEncryption};
-use crate::server::cluster::{STAGING_DIRECTORIES, snapshots};
-use crate::tasks::spawn_blocking;
-use crate::telemetry::Metrics;
-use crate::telemetry::registration::int_gauges;
-use crate::util::fs::{FileSystem as _, RealFileSystem};
+use crate::cluster::{STAGING_DIRECTORIES, snapshots};
 
 /// The minimum time between two scans, while an operator is probably waiting for a change.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,25 +5,26 @@
 
 use std::path::Path;
 
+use kvstore_core::cluster::{Capability, MembershipState};
+use kvstore_storage::util::fs::FileSystem;
+
 use super::{ClusterRole, DataDirectory, Identity, Record};
-use crate::cluster::{Capability, MembershipState};
-use crate::server::Error;
-use crate::util::fs::FileSystem;
+use crate::Error;
 
 /// True if the identity in `directory` records etcd mode.
-pub(in crate::server) fn records_etcd_mode(fs: &dyn FileSystem, directory: &Path) -> bool {
+pub(crate) fn records_etcd_mode(fs: &dyn FileSystem, directory: &Path) -> bool {
     Record::inspect(fs, directory).is_some_and(|record| record.etcd)
 }
 
 impl DataDirectory {
     /// Persists that the node's cluster is in etcd mode.
-    pub(in crate::server) fn set_etcd_mode(&mut self, fs: &dyn FileSystem) -> Result<(), Error> {
+    pub(crate) fn set_etcd_mode(&mut self, fs: &dyn FileSystem) -> Result<(), Error> {
         self.change(fs, self.identity.clone().with_etcd_mode(true))
     }
 
     /// Returns whether the node is in etcd mode, or `None` if it may still inherit the mode. Only
     /// an initial member cannot inherit it.
-    pub(in crate::server) fn known_etcd_mode(&self) -> Option<bool> {
+    pub(crate) fn known_etcd_mode(&self) -> Option<bool> {
         let is_etcd_mode = self.requires_etcd_mode || self.identity.is_etcd_mode;
         let is_initial_member = match &self.identity.place {
             ClusterRole::Standalone(_) | ClusterRole::Member(MembershipState::Forming(_)) => true,
@@ -37,7 +38,7 @@ impl DataDirectory {
 impl Identity {
     /// Records etcd mode if `is_etcd_mode` is set and the directory belongs to a cluster. The mode
     /// raises the cluster version, so that older releases refuse to open the directory.
-    pub(in crate::server) fn with_etcd_mode(self, is_etcd_mode: bool) -> Self {
+    pub(crate) fn with_etcd_mode(self, is_etcd_mode: bool) -> Self {
         if !is_etcd_mode || !self.has_cluster() {
             return self;
         }

@@ -17,18 +17,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_api::readiness::Readiness;
+use kvstore_backup::Agent;
+use kvstore_core::cluster::{MembershipState, NodeName};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::peers::{LocalPeer, next_survivor};
+use kvstore_storage::util::fs::{FileSystem, read_file, replace_file};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
 use super::{DataDirectory, Identity};
-use crate::api::readiness::Readiness;
-use crate::backup::Agent;
-use crate::cluster::{MembershipState, NodeName};
-use crate::peers::{LocalPeer, next_survivor};
-use crate::server::Error;
-use crate::tasks::spawn_blocking;
-use crate::util::fs::{FileSystem, read_file, replace_file};
+use crate::Error;
 
 /// The length of a probation. It counts running time, because the survivors of a power failure may
 /// return days later, together with this node.
@@ -42,7 +42,7 @@ const FENCE: &str = "identity.json.fenced";
 const FENCE_BYTES_MAX: u64 = 4 << 10;
 
 /// The probation of a running node.
-pub(in crate::server) struct Probation {
+pub(crate) struct Probation {
     fs: Arc<dyn FileSystem>,
     local: Arc<LocalPeer>,
     agent: Agent,
@@ -53,14 +53,14 @@ pub(in crate::server) struct Probation {
 }
 
 /// An event that affects a probation.
-pub(in crate::server) enum ProbationEvent {
+pub(crate) enum ProbationEvent {
     HourPassed,
     /// A member of the cluster with this id has connected.
     Survivor(NodeName, Uuid),
 }
 
 impl Probation {
-    pub(in crate::server) fn new(
+    pub(crate) fn new(
         fs: Arc<dyn FileSystem>,
         local: Arc<LocalPeer>,
         agent: Agent,
@@ -71,7 +71,7 @@ impl Probation {
     }
 
     /// Waits for the next event, which never comes if `identity` is not on probation. Cancel-safe.
-    pub(in crate::server) async fn next_event(&self, identity: &Identity) -> ProbationEvent {
+    pub(crate) async fn next_event(&self, identity: &Identity) -> ProbationEvent {
         if identity.probation_hours.is_none() || self.fence.borrow().is_some() {
             return std::future::pending().await;
         }
@@ -84,7 +84,7 @@ impl Probation {
     }
 
     /// Fences the node, or shortens or ends its probation.
-    pub(in crate::server) async fn handle(
+    pub(crate) async fn handle(
         &mut self,
         event: ProbationEvent,
         directory: DataDirectory,

@@ -1,12 +1,12 @@
 //! Tests which data directories a node accepts, and the error messages for rejected directories.
 
-use kvstore_internal_db::state_machine::record;
+use kvstore_config::{Engine, Member};
+use kvstore_db::state_machine::record;
+use kvstore_storage::engine::{Durability, WriteBatch};
+use kvstore_storage::util::fs::RealFileSystem;
 
 use super::*;
-use crate::config::{Engine, Member};
-use crate::server::storage::open_environment;
-use crate::storage::{Durability, WriteBatch};
-use crate::util::fs::RealFileSystem;
+use crate::storage::open_environment;
 
 /// A configuration of node n1, in a directory that is removed after the test.
 struct World {
@@ -418,7 +418,7 @@ fn only_a_recovered_directory_of_an_existing_cluster_ignores_its_member_list() {
             let world = World::new();
             let standalone = world.open().expect("an empty directory");
             if is_recovered {
-                let marker = world.directory.path().join(crate::server::recovered_settings::FILE);
+                let marker = world.directory.path().join(crate::recovered_settings::FILE);
                 std::fs::write(marker, "{}").expect("writes");
             }
 

@@ -1,13 +1,13 @@
 //! Tests the controller against a mock of the API server on a loopback port.
 
 use http::StatusCode;
+use kvstore_net::tls::Authority;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::net::tls::Authority;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// The objects of the mock, which has one replica and denies scaling.
 #[derive(Default)]

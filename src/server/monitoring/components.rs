@@ -4,21 +4,23 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::admin::Observer;
-use crate::api::readiness::Readiness;
-use crate::backup::Agent;
-use crate::cluster::{BackupPlan, NodeName};
-use crate::node::Node;
-use crate::peers::transport::Transport as _;
-use crate::peers::{
+use kvstore_api::readiness::Readiness;
+use kvstore_backup::Agent;
+use kvstore_core::cluster::{BackupPlan, NodeName};
+use kvstore_core::telemetry::ReplicaMetrics;
+use kvstore_db::node::Node;
+use kvstore_db::raft::Replica;
+use kvstore_db::raft::log::LogStore;
+use kvstore_db::router::Router;
+use kvstore_net::peers::transport::Transport as _;
+use kvstore_net::peers::{
     LocalPeer, PeerTransport, SentBytes, cluster_conflict, peers_with_other_secrets,
 };
-use crate::raft::Replica;
-use crate::raft::log::LogStore;
-use crate::router::Router;
-use crate::storage::Environment;
-use crate::telemetry::ReplicaMetrics;
-use crate::{readiness, wal};
+use kvstore_storage::engine::Environment;
+use kvstore_storage::wal;
+
+use crate::admin::Observer;
+use crate::monitoring::readiness;
 
 /// Handles to the components of one node.
 pub struct Components {

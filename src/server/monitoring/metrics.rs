@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::{BackupPlan, ShardGroups};
+use kvstore_core::telemetry::registration::{VALID_NAME, int_gauge, register};
+use kvstore_core::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};
+use kvstore_core::types::ShardId;
+use kvstore_db::raft;
+use kvstore_net::peers::SentBytes;
+use kvstore_storage::util::fs::{FileSystem as _, RealFileSystem};
 use parking_lot::Mutex;
 use prometheus::{Gauge, IntCounter, IntGauge, Opts};
 
-use crate::Components;
-use crate::cluster::{BackupPlan, ShardGroups};
-use crate::peers::SentBytes;
-use crate::raft;
-use crate::telemetry::registration::{VALID_NAME, int_gauge, register};
-use crate::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};
-use crate::types::ShardId;
-use crate::util::fs::{FileSystem as _, RealFileSystem};
+use crate::monitoring::Components;
 
 /// Per-shard metrics are omitted for a layout with more shards than this.
 const LABELLED_SHARDS_MAX: u32 = 256;
@@ -35,7 +35,7 @@ const OF_SHARD: [(&str, &str); 4] = [
 pub fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, components: &Arc<Components>) {
     let build = Opts::new("kvstore_build_info", "Version and commit of the binary; always 1")
         .const_label("version", env!("CARGO_PKG_VERSION"))
-        .const_label("commit", crate::build_stamp::current().commit);
+        .const_label("commit", crate::monitoring::build_stamp::current().commit);
     let build = IntGauge::with_opts(build).expect(VALID_NAME);
     build.set(1);
     register(metrics, build);
@@ -230,9 +230,10 @@ fn shard_metrics(status: &raft::Status) -> [Option<f64>; OF_SHARD.len()] {
 mod tests {
     use std::collections::BTreeMap;
 
+    use kvstore_core::cluster::{NodeName, ShardLayout};
+    use kvstore_db::raft::types::GroupId;
+
     use super::*;
-    use crate::cluster::{NodeName, ShardLayout};
-    use crate::raft::types::GroupId;
 
     #[test]
     fn sources_and_targets_have_distinct_labels() {

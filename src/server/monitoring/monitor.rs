@@ -22,6 +22,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvstore_api::connections::tls::Tls;
+use kvstore_config::Config;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::telemetry::alarms::{AlarmSignals, ScheduledBackups, Trend};
+use kvstore_core::telemetry::registration::int_gauges;
+use kvstore_core::telemetry::{
+    Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
+    resident_memory_bytes,
+};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::proto::raft::MetricsSample;
+use kvstore_storage::util::fs::Space;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -34,21 +47,8 @@ use self::recorder::{Recorder, follower_lags};
 use self::skew::SkewDetector;
 use self::stalls::StallMeter;
 use super::readiness::lag;
-use crate::Components;
 use crate::admin::Observer;
-use crate::cluster::NodeName;
-use crate::config::Config;
-use crate::connections::tls::Tls;
-use crate::proto::raft::MetricsSample;
-use crate::tasks::spawn_blocking;
-use crate::telemetry::alarms::{AlarmSignals, ScheduledBackups, Trend};
-use crate::telemetry::registration::int_gauges;
-use crate::telemetry::{
-    Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
-    resident_memory_bytes,
-};
-use crate::util::fs::Space;
-use crate::util::time::{Clock as _, SystemClock};
+use crate::monitoring::Components;
 
 /// The sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::readiness::{no_majority, why_degraded};
-use crate::cluster::ClusterState;
-use crate::node::Node;
-use crate::raft::types::GroupId;
-use crate::raft::{self, Leadership, Replica};
-use crate::telemetry::{ComponentHealth, Status};
-use crate::types::ShardId;
+use kvstore_api::readiness::{no_majority, why_degraded};
+use kvstore_core::cluster::ClusterState;
+use kvstore_core::telemetry::{ComponentHealth, Status};
+use kvstore_core::types::ShardId;
+use kvstore_db::node::Node;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::raft::{self, Leadership, Replica};
 
 /// The component name of the meta group in the node's health report.
 pub(super) const META: &str = "meta group";
@@ -128,8 +128,9 @@ fn shard_health(status: raft::Status) -> ComponentHealth {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::NodeName;
+
     use super::*;
-    use crate::cluster::NodeName;
 
     #[test]
     fn a_replica_that_has_much_to_apply_is_not_ready() {

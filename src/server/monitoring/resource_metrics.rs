@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use kvstore_api::InFlight;
+use kvstore_config::Config;
+use kvstore_core::access::Access;
+use kvstore_core::telemetry::registration::{int_gauge, int_gauges};
+use kvstore_core::telemetry::{EngineCollector, ExternalCounters, Health, Metrics, Status};
+use kvstore_db::raft::Replica;
+use kvstore_storage::util::fs::visit_usage;
+use kvstore_storage::wal;
 use parking_lot::Mutex;
 
-use crate::Components;
-use crate::access::Access;
-use crate::api::InFlight;
-use crate::config::Config;
-use crate::raft::Replica;
-use crate::telemetry::registration::{int_gauge, int_gauges};
-use crate::telemetry::{EngineCollector, ExternalCounters, Health, Metrics, Status};
-use crate::util::fs::visit_usage;
-use crate::wal;
+use crate::monitoring::Components;
 
 /// Registers scrape callbacks that copy statistics from other components into metrics.
 #[expect(

@@ -7,13 +7,13 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use kvstore_core::telemetry::logs::LogFile;
+use kvstore_db::tasks::{spawn, spawn_blocking};
 use rustix::process::Signal as Known;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 use super::watchdog::Watchdog;
-use crate::tasks::{spawn, spawn_blocking};
-use crate::telemetry::logs::LogFile;
 
 /// Signals that request a shutdown.
 const STOPS: [(Known, &str); 3] =

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::telemetry::Status;
 use sd_notify::NotifyState;
 use tokio::time::{Instant, sleep};
 
 use super::notify_systemd;
-use crate::server::Server;
-use crate::telemetry::Status;
+use crate::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

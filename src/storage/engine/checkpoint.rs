@@ -124,9 +124,9 @@ pub fn check_table(fs: &dyn FileSystem, path: &Path, uid: u64) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::memory::MemoryEnvironment;
-    use crate::storage::testing::value;
-    use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
+    use crate::engine::memory::MemoryEnvironment;
+    use crate::engine::testing::value;
+    use crate::engine::{Durability, Environment, StorageEngine, WriteBatch};
     use crate::util::fs::RealFileSystem;
 
     fn put(engine: &dyn StorageEngine, key: &[u8]) {
@@ -142,9 +142,9 @@ mod tests {
             Arc::new(MemoryEnvironment::new()),
             Arc::new(lsm::LsmEnvironment::open(fs, place.join("lsm"), options).expect("opens")),
             Arc::new(
-                crate::storage::sled::SledEnvironment::open(
+                crate::engine::sled::SledEnvironment::open(
                     place.join("sled"),
-                    crate::storage::sled::SledOptions::default(),
+                    crate::engine::sled::SledOptions::default(),
                 )
                 .expect("opens"),
             ),

@@ -20,6 +20,7 @@ use std::io::Read;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use kvstore_api::timestamp_hint;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -30,7 +31,6 @@ use super::hints;
 use super::objects::Objects;
 use super::options::{InputOptions, Values};
 use super::rest_values::Decoder;
-use crate::api::timestamp_hint;
 use crate::document::compact;
 
 /// The fields of a range page. An object with other fields is a user's record, such as an order

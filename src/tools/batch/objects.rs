@@ -7,13 +7,13 @@
 
 use std::io::{self, BufRead as _, Read};
 
+use kvstore_api::json_syntax;
+use kvstore_storage::util::text;
 use serde::Deserialize as _;
 use serde_json::value::RawValue;
 
 use super::event::{BadLine, Position};
 use super::hints;
-use crate::api::json_syntax;
-use crate::util::text;
 
 /// Maximum object size: the largest value that a node accepts (64 MiB) in base64, plus its key.
 const OBJECT_BYTES_MAX: usize = 96 << 20;

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
+use kvstore_net::proto::v1::{
+    BatchPutRequest, Operation, PutOperation, PutRequest, TxnRequest, operation, put_operation,
+    put_request,
+};
+use kvstore_net::{Client, Failure};
 
 use super::entry::{Content, Entry};
 use super::event::BadLine;
 use super::hints::excerpt;
 use super::pack::{Batch, Item, Sizes};
-use crate::net::{Client, Failure};
-use crate::proto::v1::{
-    BatchPutRequest, Operation, PutOperation, PutRequest, TxnRequest, operation, put_operation,
-    put_request,
-};
 
 /// Maximum number of concurrent requests for the parts of one batch.
 const PARTS_MAX: usize = 16;

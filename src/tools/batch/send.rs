@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashSet};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use indicatif::ProgressBar;
+use kvstore_net::Client;
 use tokio::sync::mpsc::Receiver;
 use xxhash_rust::xxh64::xxh64;
 
@@ -14,7 +15,6 @@ use super::pack::{Batch, Sizes};
 use super::report::MESSAGES_MAX;
 use super::request::{self, Outcome, Rejection};
 use crate::error::{Error, Result};
-use crate::net::Client;
 use crate::output::{count, print_message};
 
 /// Maximum requests in flight. Single-entry requests need high concurrency to benefit from the

@@ -6,13 +6,13 @@ use std::io::{self, BufRead as _, Read, Seek};
 
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
+use kvstore_storage::util::text;
 
 use super::csv::{ExportedTable, Table};
 use super::event::{BadLine, Sink};
 use super::objects::Objects;
 use super::options::{Format, InputOptions};
 use super::{binary, entry, foreign, records};
-use crate::util::text;
 
 /// Number of bytes at the start of the input that are searched for the format and the CSV header.
 const HEAD_BYTES: u64 = 1 << 20;

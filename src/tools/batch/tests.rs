@@ -3,10 +3,10 @@
 use std::io::Cursor;
 
 use clap::{Args as _, FromArgMatches as _};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use proptest::prelude::*;
 
 use super::*;
-use crate::util::time::{Clock as _, SystemClock};
 
 const USERS: [&str; 2] = [
     r#"user/9007199254740992  {"id":9007199254740992,"name":"Zoë","city":"Köln","balance":1234.50}"#,

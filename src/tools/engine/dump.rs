@@ -3,22 +3,22 @@
 use std::fmt::Write as _;
 use std::ops::Bound;
 
-use kvstore_internal_core::error::Reason;
+use kvstore_core::error::Reason;
+use kvstore_core::types;
+use kvstore_db::node::is_engine_of;
+use kvstore_db::node::stored_layout::engines_of_other_layouts;
+use kvstore_db::raft::state::{CatchUpReport, SalvagedNode, finish_committed};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::StoredRow;
+use kvstore_db::state_machine::record::{DOCUMENT, StoredDocument};
+use kvstore_storage::engine::lsm::{ClosedEngine, LostRange, RawEntry, Salvage};
+use kvstore_storage::engine::{EntryRef, Reader as _};
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use serde_json::{Value, json};
 
 use super::{Files, readable, report_uncommitted};
 use crate::error::{Error, Result};
-use crate::node::is_engine_of;
-use crate::node::stored_layout::engines_of_other_layouts;
 use crate::output::{Content, Item, Output, count, print_message};
-use crate::raft::state::{CatchUpReport, SalvagedNode, finish_committed};
-use crate::raft::types::GroupId;
-use crate::state_machine::StoredRow;
-use crate::state_machine::record::{DOCUMENT, StoredDocument};
-use crate::storage::lsm::{ClosedEngine, LostRange, RawEntry, Salvage};
-use crate::storage::{EntryRef, Reader as _};
-use crate::types;
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum number of doubtful keys that are listed for one engine. The lost ranges cover the rest.
 const DOUBTFUL_KEYS_SHOWN: u64 = 1_000;

@@ -7,6 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_net::proto::etcd::etcdserverpb::AuthenticateRequest;
+use kvstore_net::proto::etcd::etcdserverpb::auth_client::AuthClient;
+use kvstore_net::tls::{connect_secured, plaintext_hint, read_password};
+use kvstore_net::{self as net, Endpoint, KeepAlive};
 use rustls::ClientConfig;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
@@ -14,10 +18,6 @@ use tonic::{Request, Status};
 
 use super::tls::{SourceTls, TlsFiles, unusable};
 use crate::error::{Error, Result};
-use crate::net::tls::{connect_secured, plaintext_hint, read_password};
-use crate::net::{self, Endpoint, KeepAlive};
-use crate::proto::etcd::etcdserverpb::AuthenticateRequest;
-use crate::proto::etcd::etcdserverpb::auth_client::AuthClient;
 
 /// The variable from which etcdctl reads the password too.
 const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";

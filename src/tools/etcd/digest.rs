@@ -6,11 +6,11 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use kvstore_backup::record_digest;
+use kvstore_net::proto::etcd::mvccpb::event::EventType;
+use kvstore_net::proto::etcd::mvccpb::{Event, KeyValue};
 
 use super::loader::meta_of;
-use crate::backup::record_digest;
-use crate::proto::etcd::mvccpb::event::EventType;
-use crate::proto::etcd::mvccpb::{Event, KeyValue};
 
 #[derive(Debug, Default)]
 pub(super) struct SourceDigest {

@@ -7,16 +7,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
+use kvstore_core::command::etcd::Revision;
+use kvstore_net::proto::etcd::etcdserverpb::watch_client::WatchClient;
+use kvstore_net::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use kvstore_net::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use kvstore_net::proto::etcd::mvccpb::Event;
 use tokio::time::{sleep, timeout};
 use tonic::{Status, Streaming};
 
 use super::dial::Session;
 use super::source::{AttemptError, RESPONSE_BYTES_MAX, RETRY_DELAY, Source, UNBOUNDED, timed_out};
-use crate::command::etcd::Revision;
-use crate::proto::etcd::etcdserverpb::watch_client::WatchClient;
-use crate::proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::proto::etcd::mvccpb::Event;
 
 /// How long to wait for an event that is known to exist.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -176,8 +176,9 @@ pub(super) fn revision_of(event: &Event) -> Revision {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::etcd::mvccpb::KeyValue;
+
     use super::*;
-    use crate::proto::etcd::mvccpb::KeyValue;
 
     fn response(revisions: &[i64], fragment: bool) -> WatchResponse {
         let event = |&mod_revision: &i64| Event {

@@ -7,15 +7,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_net::Endpoint;
+use kvstore_net::tls::{connect_secured, provider};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::version::TLS12;
 use rustls::{AlertDescription as Alert, ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
-
-use crate::net::Endpoint;
-use crate::net::tls::{connect_secured, provider};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 

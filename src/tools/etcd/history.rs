@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::Revision;
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
 use prost::Message as _;
 
 use super::summary::Omission;
 use super::target::{Oversized, Target};
-use crate::command::etcd::Revision;
 use crate::error::Result;
-use crate::proto::etcd::mvccpb::KeyValue;
 
 /// Maximum number of oversized keys that wait for a later change to replace them.
 const OVERSIZED_MAX: usize = 10_000;

@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvstore_api::etcd_value;
+use kvstore_backup::loaded_etcd_row;
+use kvstore_core::command::MIGRATED_OWNER;
+use kvstore_core::command::etcd::{RecordMeta, Revision};
+use kvstore_core::types::LeaseId;
+use kvstore_net::proto::admin::{
+    EndMigrationRequest, LoadEtcdRowsRequest, LoadEtcdRowsResponse, LoadRowsRequest,
+    LoadedEtcdHistory, LoadedEtcdRow, LoadedLease, VerifyMigrationRequest, VerifyMigrationResponse,
+};
+use kvstore_net::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
 
 use super::history::{HistoryFilter, TOO_LARGE};
 use super::summary::Omission;
 use super::target::Target;
-use crate::api::etcd_value;
-use crate::backup::loaded_etcd_row;
-use crate::command::MIGRATED_OWNER;
-use crate::command::etcd::{RecordMeta, Revision};
 use crate::error::Result;
-use crate::proto::admin::{
-    EndMigrationRequest, LoadEtcdRowsRequest, LoadEtcdRowsResponse, LoadRowsRequest,
-    LoadedEtcdHistory, LoadedEtcdRow, LoadedLease, VerifyMigrationRequest, VerifyMigrationResponse,
-};
-use crate::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
-use crate::proto::etcd::mvccpb::KeyValue;
-use crate::types::LeaseId;
 
 /// Maximum size of a part, unless it has only one key or revision.
 pub(super) const PART_BYTES: usize = 1 << 20;

@@ -10,6 +10,12 @@
 use std::time::Duration;
 
 use futures::future::try_join;
+use kvstore_backup::Progress as _;
+use kvstore_core::command::etcd::Revision;
+use kvstore_net::proto::admin::VerifyMigrationResponse;
+use kvstore_net::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
+use kvstore_net::proto::etcd::mvccpb::event::EventType;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::cut_over::CutOver;
@@ -21,15 +27,9 @@ use super::summary::{Omission, Summary};
 use super::survey::{Survey, WATCHED_REVISIONS_MAX};
 use super::target::{Oversized, Target, left_closed};
 use super::users::UserArgs;
-use crate::backup::Progress as _;
-use crate::command::etcd::Revision;
 use crate::error::{Error, Result};
 use crate::output::{count, print_message};
 use crate::progress::Bar;
-use crate::proto::admin::VerifyMigrationResponse;
-use crate::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
-use crate::proto::etcd::mvccpb::KeyValue;
-use crate::proto::etcd::mvccpb::event::EventType;
 
 /// Maximum number of copies that are started, if etcd compacts the revisions that they need.
 const ATTEMPTS_MAX: u32 = 3;

@@ -6,6 +6,9 @@
 
 use std::path::Path;
 
+use kvstore_core::command::etcd::Revision;
+use kvstore_net::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
+
 use super::digest::SourceDigest;
 use super::history::HistoryFilter;
 use super::loader::Loader;
@@ -14,9 +17,7 @@ use super::snapshot::SourceSnapshot;
 use super::summary::{Omission, Summary};
 use super::target::{Oversized, Target, left_closed, precondition};
 use super::users::{AccessPlan, UserArgs};
-use crate::command::etcd::Revision;
 use crate::error::{Error, Result};
-use crate::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
 
 /// A snapshot file that was checked against the cluster.
 pub(super) struct OfflineMigration<'a> {

@@ -6,8 +6,13 @@ use std::fmt::Display;
 use std::io::Write as _;
 use std::path::Path;
 
-use encryption::UnnamedFile;
-use etcd_snapshot::{Change, Records, Snapshot};
+use kvstore_api::etcd_snapshot::{Change, Records, Snapshot};
+use kvstore_backup::Progress as _;
+use kvstore_core::command::etcd::Revision;
+use kvstore_encryption::UnnamedFile;
+use kvstore_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvstore_net::proto::etcd::etcdserverpb::{LeaseTimeToLiveResponse, SnapshotRequest};
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::{Response, Status};
@@ -19,13 +24,8 @@ use super::source::{CALL_TIMEOUT, RESPONSE_BYTES_MAX, Source, is_transient, time
 use super::summary::Omission;
 use super::target::Target;
 use super::users::SourceAccess;
-use crate::backup::Progress as _;
-use crate::command::etcd::Revision;
 use crate::error::{Error, Result};
 use crate::progress::Bar;
-use crate::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::proto::etcd::etcdserverpb::{LeaseTimeToLiveResponse, SnapshotRequest};
-use crate::proto::etcd::mvccpb::KeyValue;
 
 /// Maximum number of downloads that are started.
 const DOWNLOADS_MAX: u32 = 3;
@@ -64,7 +64,7 @@ impl SourceSnapshot {
 
     async fn verify(
         name: String,
-        open: impl FnOnce() -> Result<Snapshot, etcd_snapshot::Error> + Send + 'static,
+        open: impl FnOnce() -> Result<Snapshot, kvstore_api::etcd_snapshot::Error> + Send + 'static,
     ) -> Result<Self> {
         let opened = spawn_blocking(open).await.expect("the reader does not panic");
         let snapshot = opened.map_err(|error| unreadable(&name, error))?;
@@ -96,7 +96,7 @@ impl SourceSnapshot {
 
     /// Returns the leases by id. As in etcd, a lease without a checkpoint gets its full TTL.
     pub(super) fn leases(&self) -> Result<BTreeMap<i64, LeaseTimeToLiveResponse>> {
-        let convert = |lease: etcd_snapshot::Lease| {
+        let convert = |lease: kvstore_api::etcd_snapshot::Lease| {
             let id = lease.id;
             let granted_ttl = lease.ttl.max(1);
             let ttl = if lease.remaining_ttl > 0 { lease.remaining_ttl } else { granted_ttl };
@@ -190,9 +190,15 @@ async fn receive(source: &Source) -> Result<UnnamedFile, Status> {
     Ok(file)
 }
 
-fn key_value(record: etcd_snapshot::KeyValue) -> KeyValue {
-    let etcd_snapshot::KeyValue { key, create_revision, mod_revision, version, value, lease } =
-        record;
+fn key_value(record: kvstore_api::etcd_snapshot::KeyValue) -> KeyValue {
+    let kvstore_api::etcd_snapshot::KeyValue {
+        key,
+        create_revision,
+        mod_revision,
+        version,
+        value,
+        lease,
+    } = record;
     KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 

@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use kvstore_core::command::etcd::Revision;
+use kvstore_net as net;
+use kvstore_net::proto::etcd::etcdserverpb::auth_client::AuthClient;
+use kvstore_net::proto::etcd::etcdserverpb::kv_client::KvClient;
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse,
+};
 use prost::Message as _;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status};
 
 use super::dial::{Dialer, Session};
-use crate::command::etcd::Revision;
 use crate::error::Error;
-use crate::net;
-use crate::proto::etcd::etcdserverpb::auth_client::AuthClient;
-use crate::proto::etcd::etcdserverpb::kv_client::KvClient;
-use crate::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcd::etcdserverpb::{
-    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest, RangeResponse,
-};
 
 /// As a key, the lowest key. As the end of a range, no bound.
 pub(super) const UNBOUNDED: Bytes = Bytes::from_static(&[0]);

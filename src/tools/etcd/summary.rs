@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use kvstore_core::command::etcd::Revision;
+use kvstore_net::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
 use serde::Serialize;
 
 use super::protections::Protection;
-use crate::command::etcd::Revision;
 use crate::output::{count, print_message};
-use crate::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
 
 /// What was, or would be, migrated.
 #[derive(Debug, Default, Serialize)]

@@ -4,13 +4,14 @@
 //! for a watch is quadratic in the number of old revisions. Only etcd's role `root` may take a
 //! snapshot, so the fallback reads the keys in pages, and watches a bounded history.
 
+use kvstore_core::command::etcd::Revision;
+
 use super::history::HistoryFilter;
 use super::snapshot::SourceSnapshot;
 use super::source::{AttemptError, Source};
 use super::summary::{Omission, Summary};
 use super::target::Target;
 use super::users::{AccessPlan, SourceAccess, UserArgs};
-use crate::command::etcd::Revision;
 use crate::error::Result;
 
 /// Maximum number of old revisions that are read with a watch.

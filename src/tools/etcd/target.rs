@@ -2,17 +2,17 @@
 
 use std::fmt;
 
+use kvstore_backup::etcd_mode_of;
+use kvstore_core::command::etcd::Revision;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{
+    BeginRestoreRequest, ConfigValue, EndMigrationRequest, GetConfigRequest, GetEtcdModeResponse,
+};
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
 use serde::Serialize;
 
 use super::loader::PART_BYTES;
-use crate::backup::etcd_mode_of;
-use crate::command::etcd::Revision;
 use crate::error::{Error, Result};
-use crate::net::Client;
-use crate::proto::admin::{
-    BeginRestoreRequest, ConfigValue, EndMigrationRequest, GetConfigRequest, GetEtcdModeResponse,
-};
-use crate::proto::etcd::mvccpb::KeyValue;
 
 /// A cluster in etcd mode.
 pub(super) struct Target {

@@ -6,12 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvstore_net::tls::{CallerSecurity, provider, without_byte_order_marks};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::error::{Error, Result};
-use crate::net::tls::{CallerSecurity, provider, without_byte_order_marks};
 use crate::output::print_message;
 
 /// The files of `--from-cacert`, `--from-cert` and `--from-key`.

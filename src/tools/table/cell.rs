@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn cells_match_the_shared_examples() {
-        let examples = include_str!("../../../../tests/fixtures/csv-cells.json");
+        let examples = include_str!("../../../tests/fixtures/csv-cells.json");
         let examples: Vec<(String, String)> = serde_json::from_str(examples).expect("pairs");
         for (json, cell) in examples {
             assert_eq!(encode(&json), cell, "{json}");

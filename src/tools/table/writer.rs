@@ -7,13 +7,13 @@ use std::os::fd::AsFd as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use kvstore_core::types::as_text;
 
 use super::cell::{encode, encode_text};
 use super::column::Column;
 use crate::batch::fields::Fields;
 use crate::error::{Error, Result};
 use crate::output::{Content, Item, Output};
-use crate::types::as_text;
 
 /// The most columns for members. A document that would add more is written whole into one cell.
 const COLUMNS_MAX: usize = 1_000;

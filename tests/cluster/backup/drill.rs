@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::proto::admin::ListShardsRequest;
-use kvstore_internal_net::proto::v1::{PutRequest, WatchRequest, item, put_request};
+use kvstore_net::Client;
+use kvstore_net::proto::admin::ListShardsRequest;
+use kvstore_net::proto::v1::{PutRequest, WatchRequest, item, put_request};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use kvstore_internal_net::proto::admin::FlushRequest;
-use kvstore_internal_net::proto::v1::{PutRequest, put_request};
+use kvstore_net::proto::admin::FlushRequest;
+use kvstore_net::proto::v1::{PutRequest, put_request};
 use serde_json::Value;
 
 use crate::WAIT_TIMEOUT;

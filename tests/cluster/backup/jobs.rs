@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Instant;
 
-use kvstore_internal_net::proto::admin::admin_service_client::AdminServiceClient;
-use kvstore_internal_net::proto::admin::{
+use kvstore_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_net::proto::admin::{
     ListBackupsRequest, ListBackupsResponse, SplitClusterRequest, StartBackupRequest,
     StartBackupResponse,
 };

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, PutRequest, RevokeLeaseRequest, put_request,
 };
 

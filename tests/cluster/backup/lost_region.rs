@@ -1,7 +1,7 @@
 //! The runbook for two regions in docs/regions.md: the cluster is destroyed during cross-shard
 //! transfers, shortly after a token was revoked, and the newest restore point is restored.
 
-use kvstore_internal_net::proto::admin::ListShardsRequest;
+use kvstore_net::proto::admin::ListShardsRequest;
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::proto::v1::{PutRequest, put_request};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{PutRequest, put_request};
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 
 use crate::WAIT_TIMEOUT;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use kvstore_internal_net::proto::v1::GetRequest;
+use kvstore_net::proto::v1::GetRequest;
 use serde_json::Value;
 
 use super::recovery::{recover, run, wait_for_point};

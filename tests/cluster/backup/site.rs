@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::net::tls::CallerSecurity;
+use kvstore_net::Client;
+use kvstore_net::tls::CallerSecurity;
 use tempfile::TempDir;
 
 use crate::WAIT_TIMEOUT;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvstore_internal_db::router::shard_of;
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::proto::v1::{PutRequest, put_request};
+use kvstore_db::router::shard_of;
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{PutRequest, put_request};
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 

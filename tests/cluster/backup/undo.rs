@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::proto::admin::ListShardsRequest;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::ListShardsRequest;
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 use parking_lot::Mutex;
 use serde_json::{Value, json};

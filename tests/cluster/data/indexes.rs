@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::v1::query_service_client::QueryServiceClient;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{
     BatchPutRequest, CreateIndexRequest, FieldTest, ListIndexesRequest, QueryRequest, field_test,
 };
 use tonic::transport::Channel;

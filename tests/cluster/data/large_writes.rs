@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use kvstore_internal_db::router::shard_of;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{PutRequest, TxnRequest, put_request};
+use kvstore_db::router::shard_of;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{PutRequest, TxnRequest, put_request};
 use serde_json::json;
 use tonic::transport::Channel;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::proto::v1::{Consistency, GetRequest, RangeRequest, get_response, item};
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{Consistency, GetRequest, RangeRequest, get_response, item};
 use linz::lists::{Lists, Read};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;

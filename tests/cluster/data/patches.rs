@@ -3,10 +3,8 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{
-    Consistency, GetRequest, PatchRequest, get_response, patch_request,
-};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{Consistency, GetRequest, PatchRequest, get_response, patch_request};
 use serde_json::{Map, Value, json};
 
 use crate::WAIT_TIMEOUT;

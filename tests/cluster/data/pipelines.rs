@@ -1,8 +1,8 @@
 //! Tests that the calls of a pipeline do not wait for each other.
 
-use kvstore_internal_net::proto::v1::pipeline_service_client::PipelineServiceClient;
-use kvstore_internal_net::proto::v1::pipelined_result::Outcome;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::pipeline_service_client::PipelineServiceClient;
+use kvstore_net::proto::v1::pipelined_result::Outcome;
+use kvstore_net::proto::v1::{
     Consistency, GetRequest, PipelineRequest, PipelinedCall, PutRequest, put_request,
 };
 use prost::Message;

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::v1::query_service_client::QueryServiceClient;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{
     BatchPutRequest, CreateIndexRequest, Index, ListIndexesRequest, QueryRequest, QueryResponse,
 };
 use serde_json::{Value, from_value, json};

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use futures::future::{join, join_all};
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::session_request::Operation;
-use kvstore_internal_net::proto::v1::session_response::Result as Response;
-use kvstore_internal_net::proto::v1::{PutRequest, SessionRequest, put_request};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::session_response::Result as Response;
+use kvstore_net::proto::v1::{PutRequest, SessionRequest, put_request};
 use tonic::Code;
 use tonic::transport::Channel;
 

@@ -9,11 +9,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::admin::{FlushRequest, StatusRequest};
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{
-    Consistency, GetRequest, PutRequest, get_response, put_request,
-};
+use kvstore_net::proto::admin::{FlushRequest, StatusRequest};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{Consistency, GetRequest, PutRequest, get_response, put_request};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -1,4 +1,4 @@
-//! The short version of the simulation in `tests/simulation/src/everything`, with real processes.
+//! The short version of the simulation in `tests/simulation/everything`, with real processes.
 //!
 //! Under mixed load a cluster grows from 1 to 3 nodes, is upgraded, splits, grows to 5 nodes,
 //! shrinks and lets a wiped node rejoin under its old id, while nodes are killed and paused. Then a

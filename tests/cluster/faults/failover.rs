@@ -10,7 +10,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_db::router::shard_of;
+use kvstore_db::router::shard_of;
 use linz::{Action, Outcome, Value};
 use tokio::task::JoinSet;
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use kvstore_internal_net::proto::v1::GetRequest;
+use kvstore_net::proto::v1::GetRequest;
 use rustix::process::Signal;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

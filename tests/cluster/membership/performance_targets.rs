@@ -29,9 +29,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_db::router::shard_of;
-use kvstore_internal_net::proto::v1::BatchPutRequest;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_db::router::shard_of;
+use kvstore_net::proto::v1::BatchPutRequest;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
 use linz::{Action, Outcome, Value};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -255,9 +255,8 @@ async fn bytes_that_had_to_move(cluster: &Cluster, mebibytes: u64) -> f64 {
 async fn leaders_settle(cluster: &Cluster) {
     let names = cluster.names();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let is_led = |shard: &kvstore_internal_net::proto::admin::Shard| {
-        shard.target.first() == Some(&shard.leader)
-    };
+    let is_led =
+        |shard: &kvstore_net::proto::admin::Shard| shard.target.first() == Some(&shard.leader);
     cluster.settles_when(&names, |seen| seen.shards.iter().all(is_led)).await;
     assert_even(&cluster.seen().await.expect("it answers"));
 }

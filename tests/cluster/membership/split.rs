@@ -1,7 +1,7 @@
 //! When and how a cluster splits: replacing a machine, the manual split, and the shard layout after
 //! a restart, a restore and a recovery.
 
-use kvstore_internal_net::proto::v1::{GetRequest, PutRequest, put_request};
+use kvstore_net::proto::v1::{GetRequest, PutRequest, put_request};
 
 use crate::backup::recovery::recover;
 use crate::support::cluster::{Cluster, Setup};

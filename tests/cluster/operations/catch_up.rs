@@ -3,8 +3,8 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::RangeRequest;
-use kvstore_internal_net::proto::etcd::etcdserverpb::kv_client::KvClient;
+use kvstore_net::proto::etcd::etcdserverpb::RangeRequest;
+use kvstore_net::proto::etcd::etcdserverpb::kv_client::KvClient;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::Value;

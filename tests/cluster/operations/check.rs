@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::admin::{GetCheckRequest, StartCheckRequest};
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{Consistency, GetRequest, PutRequest, put_request};
-use kvstore_storage::storage::lsm::{LsmEnvironment, LsmOptions};
-use kvstore_storage::storage::sled::{SledEnvironment, SledOptions};
-use kvstore_storage::storage::{
+use kvstore_net::proto::admin::{GetCheckRequest, StartCheckRequest};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{Consistency, GetRequest, PutRequest, put_request};
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::engine::sled::{SledEnvironment, SledOptions};
+use kvstore_storage::engine::{
     Direction, Durability, Environment, KeyRange, StorageEngine, WriteBatch,
 };
 use kvstore_storage::util::fs::RealFileSystem;

@@ -3,12 +3,12 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::admin::admin_service_client::AdminServiceClient;
-use kvstore_internal_net::proto::admin::{
+use kvstore_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_net::proto::admin::{
     GetMetricsHistoryRequest, GetMetricsHistoryResponse, GetNodeConfigRequest, InspectNodeRequest,
     InspectNodeResponse, ListClusterSlowRequest, ListShardsRequest, MetricSeries,
 };
-use kvstore_internal_net::proto::v1::{BatchPutRequest, GetRingRequest, StatsRequest};
+use kvstore_net::proto::v1::{BatchPutRequest, GetRingRequest, StatsRequest};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 

@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::admin::StatusRequest;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{GetRequest, PutRequest, WatchRequest, put_request};
+use kvstore_net::proto::admin::StatusRequest;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{GetRequest, PutRequest, WatchRequest, put_request};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tonic_health::pb::HealthCheckRequest;

@@ -15,14 +15,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all, join3};
-use kvstore_internal_core::access::{TokenHash, make_token};
-use kvstore_internal_net::proto::admin::admin_service_client::AdminServiceClient;
-use kvstore_internal_net::proto::admin::{
+use kvstore_core::access::{TokenHash, make_token};
+use kvstore_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_net::proto::admin::{
     AddTokenRequest, DeleteTokenRequest, Names, SetUserRequest, WhoAmIRequest,
 };
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::session_request::Operation;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::{
     BatchPutRequest, Consistency, GetRequest, ScanRequest, SessionRequest, WatchRequest,
     session_response,
 };
@@ -197,9 +197,9 @@ struct User {
     admin: AdminServiceClient<Channel>,
     authorization: MetadataValue<Ascii>,
     asks: mpsc::Sender<SessionRequest>,
-    session: tonic::Streaming<kvstore_internal_net::proto::v1::SessionResponse>,
-    watch: tonic::Streaming<kvstore_internal_net::proto::v1::WatchResponse>,
-    scan: tonic::Streaming<kvstore_internal_net::proto::v1::ScanResponse>,
+    session: tonic::Streaming<kvstore_net::proto::v1::SessionResponse>,
+    watch: tonic::Streaming<kvstore_net::proto::v1::WatchResponse>,
+    scan: tonic::Streaming<kvstore_net::proto::v1::ScanResponse>,
 }
 
 impl User {
@@ -271,7 +271,7 @@ fn with<T>(authorization: &MetadataValue<Ascii>, message: T) -> Request<T> {
 
 async fn operation(
     asks: &mpsc::Sender<SessionRequest>,
-    session: &mut tonic::Streaming<kvstore_internal_net::proto::v1::SessionResponse>,
+    session: &mut tonic::Streaming<kvstore_net::proto::v1::SessionResponse>,
 ) -> Result<(), Status> {
     let get = GetRequest { key: "k/1".to_owned(), ..GetRequest::default() };
     let ask = SessionRequest { id: 1, operation: Some(Operation::Get(get)) };

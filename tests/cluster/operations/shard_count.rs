@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
-use kvstore_internal_net::proto::admin::SplitClusterRequest;
-use kvstore_internal_net::proto::v1::{GetRingRequest, PutRequest, put_request};
+use kvstore_net::proto::admin::SplitClusterRequest;
+use kvstore_net::proto::v1::{GetRingRequest, PutRequest, put_request};
 use serde_json::Value;
 
 use super::events::{until, words};

@@ -12,10 +12,8 @@ use std::fmt::Write as _;
 use std::io;
 use std::time::Duration;
 
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{
-    DeleteRequest, GetRequest, PutRequest, get_response, put_request,
-};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{DeleteRequest, GetRequest, PutRequest, get_response, put_request};
 use linz::{Action, Answer, Outcome, Value, Version};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};

@@ -7,8 +7,8 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::proto::admin::ListShardsRequest;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::ListShardsRequest;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::sync::watch;

@@ -1,19 +1,19 @@
 //! A workload of batches, transactions, retries, range deletes, TTLs, snapshots and a watch, and from
 //! cluster version 3 of patches and leases. It runs alongside the single-key workload of `scenario`.
-//! The simulation in `tests/simulation/src/everything` checks the same guarantees in more depth.
+//! The simulation in `tests/simulation/everything` checks the same guarantees in more depth.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
-use kvstore_internal_core::cluster::Capability;
-use kvstore_internal_net::net::{Client, Failure};
-use kvstore_internal_net::proto::v1::{
+use kvstore_core::cluster::Capability;
+use kvstore_net::proto::v1::{
     BatchPutRequest, Consistency, DeleteRangeRequest, GetLeaseRequest, GetRingRequest,
     GrantLeaseRequest, PatchRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest,
     TxnRequest, TxnResponse, item, patch_request,
 };
+use kvstore_net::{Client, Failure};
 use serde_json::json;
 use tokio::sync::watch;
 

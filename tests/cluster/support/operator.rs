@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::admin::{ListNodesRequest, ListShardsRequest, Node, Shard};
+use kvstore_net::proto::admin::{ListNodesRequest, ListShardsRequest, Node, Shard};
 use serde_json::Value;
 
 use crate::harness::program;

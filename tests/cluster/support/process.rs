@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::admin::StatusRequest;
-use kvstore_internal_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_net::proto::admin::StatusRequest;
+use kvstore_net::proto::admin::admin_service_client::AdminServiceClient;
 use rustix::process::Signal;
 use tonic::transport::{Channel, Endpoint};
 

@@ -14,9 +14,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_db::router::shard_of;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{BatchGetRequest, Consistency, Item, item};
+use kvstore_db::router::shard_of;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{BatchGetRequest, Consistency, Item, item};
 use linz::{Action, Answer, Outcome, STATES_MAX, Value, Verdict, Version, check};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;

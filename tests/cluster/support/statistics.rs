@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_db::router::shard_of;
+use kvstore_db::router::shard_of;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

@@ -1,11 +1,11 @@
 //! Sends every call and field that needs cluster version 3, and some calls that need later
 //! versions, for the rolling upgrade tests.
 
-use kvstore_internal_net::proto::v1::condition::Test;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::operation::Kind;
-use kvstore_internal_net::proto::v1::query_service_client::QueryServiceClient;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::condition::Test;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::operation::Kind;
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{
     self, field_test, patch_operation, patch_request, put_operation, put_request,
 };
 use tonic::transport::Channel;

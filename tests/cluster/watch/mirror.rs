@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::Client;
+use kvstore_net::proto::v1::{
     DeleteRequest, EventKind, PutRequest, ScanRequest, WatchRequest, item, put_request,
     scan_response,
 };

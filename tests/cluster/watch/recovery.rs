@@ -4,10 +4,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{
-    Consistency, PutRequest, RangeRequest, WatchRequest, put_request,
-};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{Consistency, PutRequest, RangeRequest, WatchRequest, put_request};
 use tokio::time::{sleep, timeout};
 
 use crate::WAIT_TIMEOUT;

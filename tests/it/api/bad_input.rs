@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::{
     BatchGetRequest, BatchPutRequest, DeleteRequest, GetRequest, PutRequest, RangeRequest,
     ScanRequest, StatsRequest, put_request,
 };

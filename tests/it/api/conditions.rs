@@ -1,7 +1,7 @@
 //! Tests version preconditions over HTTP, in headers, the query and the body. A precondition is
 //! either enforced or rejected, never ignored.
 
-use kvstore_internal_net::proto::v1::{DeleteRequest, PutRequest};
+use kvstore_net::proto::v1::{DeleteRequest, PutRequest};
 use reqwest::{Client, Method, RequestBuilder, Response};
 
 use crate::support::node::{TestNode, get, put, text};

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::v1::{BatchPutRequest, PutRequest, RangeRequest, WatchRequest};
+use kvstore_net::proto::v1::{BatchPutRequest, PutRequest, RangeRequest, WatchRequest};
 use rustix::process::Signal;
 use tokio::time::sleep;
 

@@ -1,7 +1,7 @@
 //! Tests the administration of history policies on a standalone node.
 
-use kvstore_internal_net::proto::admin::ListEventsRequest;
-use kvstore_internal_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use kvstore_net::proto::admin::ListEventsRequest;
+use kvstore_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Tests secondary indexes and ordered queries on a node with several shards.
 
-use kvstore_internal_net::proto::v1::query_service_client::QueryServiceClient;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{
     CreateIndexRequest, DropIndexRequest, ListIndexesRequest, QueryRequest, QueryResponse,
 };
 use reqwest::Method;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use kvstore_internal_net::proto::v1::scan_response::Content;
-use kvstore_internal_net::proto::v1::{PutRequest, ScanRequest, put_request};
+use kvstore_net::proto::v1::scan_response::Content;
+use kvstore_net::proto::v1::{PutRequest, ScanRequest, put_request};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};

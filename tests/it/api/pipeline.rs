@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kvstore_internal_net::proto::v1::pipeline_service_client::PipelineServiceClient;
-use kvstore_internal_net::proto::v1::pipelined_result::Outcome;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::pipeline_service_client::PipelineServiceClient;
+use kvstore_net::proto::v1::pipelined_result::Outcome;
+use kvstore_net::proto::v1::{
     DeleteRequest, DeleteResponse, GetResponse, PatchRequest, PipelineRequest, PipelinedCall,
     PutRequest, RangeRequest, TouchRequest, patch_request,
 };
@@ -110,8 +110,7 @@ async fn large_values_and_other_methods_are_declined_without_a_trace_in_the_metr
     assert_eq!(outcomes[..2], [Outcome::Declined(true), Outcome::Declined(true)]);
     assert!(outcomes[2..].iter().all(|it| response::<GetResponse>(it).key == "small"));
 
-    let stats =
-        client.stats(kvstore_internal_net::proto::v1::StatsRequest {}).await.expect("statistics");
+    let stats = client.stats(kvstore_net::proto::v1::StatsRequest {}).await.expect("statistics");
     assert_eq!(stats.into_inner().operations["get"].to_string(), "254");
     assert_eq!(metric(&node, "kvstore_pipelined_calls_total").await.to_string(), "256");
 }

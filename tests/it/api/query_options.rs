@@ -1,7 +1,7 @@
 //! Tests `sort`, `ignore_case`, `as_time` and `index`, their page tokens, and the statistics of indexes.
 
-use kvstore_internal_net::proto::v1::QueryRequest;
-use kvstore_internal_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::QueryRequest;
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tonic_types::StatusExt as _;

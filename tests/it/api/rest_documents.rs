@@ -1,6 +1,6 @@
 //! Tests patches, leases, queries and embedded documents over REST and gRPC-Web.
 
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::{
     GetRequest, GetResponse, GetRingRequest, GetRingResponse, GrantLeaseRequest,
     GrantLeaseResponse, PatchRequest, PatchResponse, PutRequest, PutResponse, patch_request,
 };

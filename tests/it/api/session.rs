@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 
-use kvstore_internal_net::proto::v1::session_request::Operation;
-use kvstore_internal_net::proto::v1::session_response::Result as Answer;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::session_response::Result as Answer;
+use kvstore_net::proto::v1::{
     BatchPutRequest, CountRequest, DeleteRequest, GetResponse, GrantLeaseRequest, PatchRequest,
     PutRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest, SessionRequest, TouchRequest,
     patch_request,
@@ -16,7 +16,7 @@ use tonic::Streaming;
 
 use crate::support::node::{TestNode, WAIT_TIMEOUT, get, put, text};
 
-type Answers = Streaming<kvstore_internal_net::proto::v1::SessionResponse>;
+type Answers = Streaming<kvstore_net::proto::v1::SessionResponse>;
 
 async fn open(node: &TestNode) -> (mpsc::Sender<SessionRequest>, Answers) {
     let (sender, requests) = mpsc::channel(16);

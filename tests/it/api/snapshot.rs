@@ -1,6 +1,6 @@
 //! Tests point-in-time snapshot reads over REST, gRPC and the CLI.
 
-use kvstore_internal_net::proto::v1::{Consistency, RangeRequest, ScanRequest};
+use kvstore_net::proto::v1::{Consistency, RangeRequest, ScanRequest};
 use reqwest::Client;
 use serde_json::{Value, json};
 

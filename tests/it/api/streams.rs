@@ -1,6 +1,6 @@
 //! Tests the `Scan` RPC: long streams, deadlines, and clients that disconnect.
 
-use kvstore_internal_net::proto::v1::{BatchPutRequest, ScanRequest, scan_response};
+use kvstore_net::proto::v1::{BatchPutRequest, ScanRequest, scan_response};
 use tonic::Code;
 
 use crate::support::node::{TestNode, WAIT_TIMEOUT, eventually, put, reason};

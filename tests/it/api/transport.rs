@@ -4,8 +4,8 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use kvstore_internal_net::proto::v1::GetRingRequest;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::GetRingRequest;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
 use reqwest::Client;
 use tonic::Code;
 use tonic::codec::CompressionEncoding;

@@ -1,6 +1,6 @@
 //! Transactions over REST, gRPC and the command line.
 
-use kvstore_internal_net::proto::v1::{TxnRequest, operation_result};
+use kvstore_net::proto::v1::{TxnRequest, operation_result};
 use reqwest::Client;
 use serde_json::{Value, json};
 

@@ -1,8 +1,8 @@
 //! Tests authors, comments, history reads and rollbacks over REST and in sessions.
 
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::session_request::Operation;
-use kvstore_internal_net::proto::v1::{DeleteRequest, PutRequest, SessionRequest, put_request};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::{DeleteRequest, PutRequest, SessionRequest, put_request};
 use reqwest::Method;
 use serde_json::Value::Null;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::{
     DeleteRequest, Event, EventKind, PollRequest, WatchRequest, WatchResponse, item,
 };
 use serde_json::{Value, json};

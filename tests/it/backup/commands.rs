@@ -3,8 +3,8 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::put_request;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::put_request;
 use tonic::transport::Channel;
 
 use crate::support::cli::kvstore;
@@ -32,10 +32,7 @@ async fn fill(node: &TestNode) {
         client.put(put).await.expect("stored");
     }
     client
-        .delete(kvstore_internal_net::proto::v1::DeleteRequest {
-            key: "k/007".into(),
-            ..Default::default()
-        })
+        .delete(kvstore_net::proto::v1::DeleteRequest { key: "k/007".into(), ..Default::default() })
         .await
         .expect("deleted");
 
@@ -200,10 +197,7 @@ async fn prefix_restores_into_a_running_cluster() {
     kvstore(&node, &["backup", "create", &directory], b"").done();
     let mut client = node.client().await;
     let changed = client.put(put("k/001", "9")).await.expect("stored").into_inner().version;
-    let gone = kvstore_internal_net::proto::v1::DeleteRequest {
-        key: "k/002".into(),
-        ..Default::default()
-    };
+    let gone = kvstore_net::proto::v1::DeleteRequest { key: "k/002".into(), ..Default::default() };
     client.delete(gone).await.expect("deleted");
     let restore = |more: &[&str]| {
         let restore = ["backup", "restore", &directory, "--prefix", "k/0"];
@@ -228,7 +222,7 @@ async fn prefix_restores_into_a_running_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_is_not_ready_during_a_restore_which_can_be_aborted() {
-    use kvstore_internal_net::proto::admin::BeginRestoreRequest;
+    use kvstore_net::proto::admin::BeginRestoreRequest;
     let place = tempfile::tempdir().expect("a temporary directory");
     let directory = place.path().to_str().expect("a text").to_owned();
     let node = TestNode::start().await;

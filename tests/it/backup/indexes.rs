@@ -1,7 +1,7 @@
 //! Secondary indexes in backups and restores.
 
-use kvstore_internal_net::proto::v1::query_service_client::QueryServiceClient;
-use kvstore_internal_net::proto::v1::{Index, ListIndexesRequest};
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{Index, ListIndexesRequest};
 use serde_json::{Value, json};
 
 use super::commands::SPLIT;

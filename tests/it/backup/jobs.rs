@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvstore_internal_net::proto::admin::{
+use kvstore_net::proto::admin::{
     BeginRestoreRequest, ListBackupsRequest, ListBackupsResponse, StartBackupRequest,
     StartBackupResponse,
 };

@@ -11,8 +11,8 @@ mod ranges;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvstore_internal_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
-use kvstore_internal_net::proto::admin::{GetContinuousBackupRequest, ListBackupsRequest};
+use kvstore_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use kvstore_net::proto::admin::{GetContinuousBackupRequest, ListBackupsRequest};
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -4,11 +4,11 @@
 use std::fs;
 use std::path::Path;
 
-use kvstore_internal_net::proto::admin::loaded_row::Value as LoadedValue;
-use kvstore_internal_net::proto::admin::{
+use kvstore_net::proto::admin::loaded_row::Value as LoadedValue;
+use kvstore_net::proto::admin::{
     BeginRestoreRequest, EndRestoreRequest, LoadRowsRequest, LoadedRow,
 };
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::{
     AddOperation, GrantLeaseRequest, Operation, PutRequest, RevokeLeaseRequest, TxnRequest,
     TxnResponse, operation,
 };

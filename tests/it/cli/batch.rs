@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use kvstore_internal_net::proto::v1::scan_response::Content;
-use kvstore_internal_net::proto::v1::{PutRequest, ScanRequest, put_request};
+use kvstore_net::proto::v1::scan_response::Content;
+use kvstore_net::proto::v1::{PutRequest, ScanRequest, put_request};
 
 use crate::support::cli::kvstore;
 use crate::support::node::{TestNode, put};

@@ -168,8 +168,8 @@ async fn status_has_counters_only_when_asked() {
 
 #[test]
 fn full_disk_names_the_setting() {
-    let full = kvstore_storage::storage::Error::DiskFull { path: "/data/lsm".into() };
-    let said = kvstore_internal_core::error::Error::from(full).to_string();
+    let full = kvstore_storage::engine::Error::DiskFull { path: "/data/lsm".into() };
+    let said = kvstore_core::error::Error::from(full).to_string();
     assert!(said.starts_with("DISK_FULL: no space left for /data/lsm"), "{said}");
     assert!(said.contains("kvstore.storage.disk-free-min"), "{said}");
 }

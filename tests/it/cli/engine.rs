@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Instant, SystemTime};
 
-use kvstore_internal_net::proto::v1::DeleteRequest;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::DeleteRequest;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use kvstore_internal_net::net::{Client, Endpoint};
-use kvstore_internal_net::proto::v1::item::Content;
+use kvstore_net::proto::v1::item::Content;
+use kvstore_net::{Client, Endpoint};
 use rustix::process::Signal;
 use tokio::time::timeout;
 

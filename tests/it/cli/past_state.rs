@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use kvstore_internal_net::proto::v1::operation::Kind;
-use kvstore_internal_net::proto::v1::{AddOperation, Operation, TxnRequest};
+use kvstore_net::proto::v1::operation::Kind;
+use kvstore_net::proto::v1::{AddOperation, Operation, TxnRequest};
 
 use crate::cli::documents::cli;
 use crate::cli::key_history::{column, mark_time, node_with_history, write};

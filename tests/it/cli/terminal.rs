@@ -5,7 +5,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cli::documents::cli;

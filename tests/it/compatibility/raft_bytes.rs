@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kvstore_internal_db::raft::log::{LogOptions, LogStore};
-use kvstore_internal_db::raft::message::{Envelope, Reply, Request};
-use kvstore_internal_db::raft::types::{
+use kvstore_db::raft::log::{LogOptions, LogStore};
+use kvstore_db::raft::message::{Envelope, Reply, Request};
+use kvstore_db::raft::types::{
     AppendReply, AppendRequest, Entry, GroupId, LeaderId, LogId, Membership, NodeName, Payload,
     TransferRequest, Vote, VoteReply, VoteRequest,
 };

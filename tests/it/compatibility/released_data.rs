@@ -10,10 +10,10 @@ use std::time::Instant;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kvstore_internal_net::proto::admin::admin_service_client::AdminServiceClient;
-use kvstore_internal_net::proto::admin::{ListShardsRequest, Shard};
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{Consistency, Item, RangeRequest, item};
+use kvstore_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_net::proto::admin::{ListShardsRequest, Shard};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{Consistency, Item, RangeRequest, item};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tempfile::TempDir;

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use kvstore_internal_net::proto::admin::loaded_row::Value as LoadedValue;
-use kvstore_internal_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
-use kvstore_internal_net::proto::admin::{
+use kvstore_net::proto::admin::loaded_row::Value as LoadedValue;
+use kvstore_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use kvstore_net::proto::admin::{
     BeginRestoreRequest, EndMigrationRequest, LoadEtcdRowsRequest, LoadRowsRequest, LoadedEtcdRow,
     LoadedRow, VerifyMigrationRequest,
 };
-use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
 };
-use kvstore_internal_net::proto::etcd::mvccpb::KeyValue;
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 use serde_json::Value;
 use tonic::Code;

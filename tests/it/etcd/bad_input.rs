@@ -1,13 +1,11 @@
 //! Tests that bad requests get etcd's exact errors and change nothing.
 
 use http::uri::PathAndQuery;
-use kvstore_internal_net::proto::codec::PublicCodec;
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::{
+use kvstore_net::proto::codec::PublicCodec;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request::{
     self, RequestDeleteRange, RequestPut, RequestRange, RequestTxn,
 };
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
-    PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use kvstore_net::proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tonic::Code;
 use tonic::client::Grpc;
 

@@ -1,7 +1,7 @@
 //! The commands that use etcdctl's notation, a key's history, and undoing a prefix delete.
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
 };
 use serde_json::Value;

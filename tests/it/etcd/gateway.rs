@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use kvstore_internal_core::access::make_token;
+use kvstore_core::access::make_token;
 use reqwest::{Client, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;

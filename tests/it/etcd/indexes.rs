@@ -1,7 +1,7 @@
 //! Tests that indexes follow the writes of the etcd API.
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::kv_client::KvClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use kvstore_net::proto::etcd::etcdserverpb::kv_client::KvClient;
+use kvstore_net::proto::etcd::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use serde_json::json;
 
 use super::support::EtcdNode;

@@ -1,15 +1,15 @@
 //! Tests the semantics of the KV service, and the native API on the same keys.
 
 use futures::TryStreamExt as _;
-use kvstore_internal_net::proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::{
+use kvstore_net::proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request::{
     RequestDeleteRange, RequestPut, RequestRange, RequestTxn,
 };
-use kvstore_internal_net::proto::etcd::etcdserverpb::response_op::Response;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::response_op::Response;
+use kvstore_net::proto::etcd::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
 };
-use kvstore_internal_net::proto::v1::{self, get_response};
+use kvstore_net::proto::v1::{self, get_response};
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic_health::pb::HealthCheckRequest;

@@ -1,9 +1,9 @@
 //! Tests etcd's Lease service.
 
 use futures::{TryStreamExt as _, stream};
-use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
+use kvstore_net::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest,
 };

@@ -1,13 +1,13 @@
 //! Tests etcd's Lock and Election services.
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::LeaseRevokeRequest;
-use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore_internal_net::proto::etcd::v3electionpb::election_client::ElectionClient;
-use kvstore_internal_net::proto::etcd::v3electionpb::{
+use kvstore_net::proto::etcd::etcdserverpb::LeaseRevokeRequest;
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::v3electionpb::election_client::ElectionClient;
+use kvstore_net::proto::etcd::v3electionpb::{
     CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest,
 };
-use kvstore_internal_net::proto::etcd::v3lockpb::lock_client::LockClient;
-use kvstore_internal_net::proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use kvstore_net::proto::etcd::v3lockpb::lock_client::LockClient;
+use kvstore_net::proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::{Code, Status};

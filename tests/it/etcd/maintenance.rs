@@ -1,9 +1,9 @@
 //! Tests Status, MemberList, Alarm, Defragment and the health endpoints.
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
-use kvstore_internal_net::proto::etcd::etcdserverpb::cluster_client::ClusterClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use kvstore_net::proto::etcd::etcdserverpb::cluster_client::ClusterClient;
+use kvstore_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvstore_net::proto::etcd::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, DefragmentRequest, MemberListRequest, StatusRequest,
     StatusResponse,
 };

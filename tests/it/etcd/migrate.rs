@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::LeaseTimeToLiveRequest;
-use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::etcdserverpb::LeaseTimeToLiveRequest;
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
-    CompactionRequest, HashKvRequest, MoveLeaderRequest,
-};
+use kvstore_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvstore_net::proto::etcd::etcdserverpb::{CompactionRequest, HashKvRequest, MoveLeaderRequest};
 use tonic::Code;
 use tonic::body::Body;
 use tonic::client::GrpcService as _;

@@ -1,6 +1,6 @@
 //! Tests that quotas apply to the writes of the etcd API.
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
 use tonic::Code;
 
 use super::support::{EtcdNode, assert_error, delete, get, put, txn};

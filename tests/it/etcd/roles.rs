@@ -4,17 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_internal_net::net::tls::{connect_secured, provider};
-use kvstore_internal_net::net::{Endpoint, KeepAlive, open_over};
-use kvstore_internal_net::proto::etcd::etcdserverpb::auth_client::AuthClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::kv_client::KvClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::{
+use kvstore_net::proto::etcd::etcdserverpb::auth_client::AuthClient;
+use kvstore_net::proto::etcd::etcdserverpb::kv_client::KvClient;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request::{
     RequestPut, RequestRange, RequestTxn,
 };
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::{
     AuthStatusRequest, AuthenticateRequest, CompactionRequest, DeleteRangeRequest, PutRequest,
     TxnRequest,
 };
+use kvstore_net::tls::{connect_secured, provider};
+use kvstore_net::{Endpoint, KeepAlive, open_over};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -3,14 +3,14 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use etcd_snapshot::{KeyValue, Snapshot};
-use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
-    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+use kvstore_api::etcd_snapshot::{KeyValue, Snapshot};
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, SnapshotRequest,
+    SnapshotResponse,
 };
-use kvstore_internal_net::proto::etcd::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Code, Status, Streaming};
 
 use super::support::{EtcdNode, get, put, revision, txn};

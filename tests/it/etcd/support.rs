@@ -1,15 +1,13 @@
 //! A node in etcd mode, and builders for etcd's requests.
 
 use bytes::Bytes;
-use kvstore_internal_net::proto::etcd::etcdserverpb::compare::{
-    CompareResult, CompareTarget, TargetUnion,
-};
-use kvstore_internal_net::proto::etcd::etcdserverpb::kv_client::KvClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kvstore_net::proto::etcd::etcdserverpb::kv_client::KvClient;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
 };
-use kvstore_internal_net::proto::etcd::mvccpb::KeyValue;
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 

@@ -1,9 +1,9 @@
 //! The usage and activity of keys that etcd's clients write.
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request;
-use kvstore_internal_net::proto::etcd::etcdserverpb::watch_client::WatchClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::etcdserverpb::watch_client::WatchClient;
+use kvstore_net::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use kvstore_net::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 use super::support::{EtcdNode, bytes, get, put, txn};
 use crate::support::cli::kvstore;

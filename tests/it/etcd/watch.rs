@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
-use kvstore_internal_net::proto::etcd::etcdserverpb::watch_client::WatchClient;
-use kvstore_internal_net::proto::etcd::etcdserverpb::watch_create_request::FilterType;
-use kvstore_internal_net::proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use kvstore_internal_net::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request::RequestPut;
+use kvstore_net::proto::etcd::etcdserverpb::watch_client::WatchClient;
+use kvstore_net::proto::etcd::etcdserverpb::watch_create_request::FilterType;
+use kvstore_net::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use kvstore_net::proto::etcd::etcdserverpb::{
     CompactionRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse,
 };
-use kvstore_internal_net::proto::etcd::mvccpb::Event;
-use kvstore_internal_net::proto::etcd::mvccpb::event::EventType;
+use kvstore_net::proto::etcd::mvccpb::Event;
+use kvstore_net::proto::etcd::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;

@@ -1,12 +1,12 @@
 //! Tests roles with the calls that outlast a change of permissions: watches, locks and renewals.
 
 use futures::stream;
-use kvstore_internal_net::proto::etcd::etcdserverpb::LeaseKeepAliveRequest;
-use kvstore_internal_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use kvstore_internal_net::proto::etcd::v3electionpb::LeaderRequest;
-use kvstore_internal_net::proto::etcd::v3electionpb::election_client::ElectionClient;
-use kvstore_internal_net::proto::etcd::v3lockpb::LockRequest;
-use kvstore_internal_net::proto::etcd::v3lockpb::lock_client::LockClient;
+use kvstore_net::proto::etcd::etcdserverpb::LeaseKeepAliveRequest;
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::v3electionpb::LeaderRequest;
+use kvstore_net::proto::etcd::v3electionpb::election_client::ElectionClient;
+use kvstore_net::proto::etcd::v3lockpb::LockRequest;
+use kvstore_net::proto::etcd::v3lockpb::lock_client::LockClient;
 use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request};

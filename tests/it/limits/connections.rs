@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::v1::SessionRequest;
-use kvstore_internal_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::SessionRequest;
+use kvstore_net::proto::v1::session_request::Operation;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::Code;

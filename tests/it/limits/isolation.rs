@@ -4,7 +4,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use kvstore_internal_net::proto::v1::{Consistency, RangeRequest, WatchRequest};
+use kvstore_net::proto::v1::{Consistency, RangeRequest, WatchRequest};
 use prost::Message as _;
 use tokio::task::block_in_place;
 use tonic::Code;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kvstore_internal_net::proto::v1::session_request::Operation;
-use kvstore_internal_net::proto::v1::{RangeRequest, ScanRequest, SessionRequest, WatchRequest};
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::{RangeRequest, ScanRequest, SessionRequest, WatchRequest};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use kvstore_internal_net::proto::admin::StatusRequest;
-use kvstore_internal_net::proto::v1::StatsRequest;
+use kvstore_net::proto::admin::StatusRequest;
+use kvstore_net::proto::v1::StatsRequest;
 
 use crate::harness::ports::free_address;
 use crate::support::node::{TestNode, eventually, put};

@@ -1,7 +1,7 @@
 //! Tests the event list and the audit entries of range deletes on a standalone node.
 
-use kvstore_internal_net::proto::admin::RecordRestoreRequest;
-use kvstore_internal_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use kvstore_net::proto::admin::RecordRestoreRequest;
+use kvstore_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
@@ -71,7 +71,7 @@ async fn range_delete_is_audited_on_every_transport() {
         client.put(put(key, "1")).await.expect("stored");
     }
 
-    let request = kvstore_internal_net::proto::v1::DeleteRangeRequest {
+    let request = kvstore_net::proto::v1::DeleteRangeRequest {
         prefix: Some("a/".to_owned()),
         ..Default::default()
     };

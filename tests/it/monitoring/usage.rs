@@ -1,7 +1,7 @@
 //! Tests that `usage`, `activity`, `slow` and `doctor` show whose data and requests a node has.
 
-use kvstore_internal_net::proto::v1::session_request::Operation;
-use kvstore_internal_net::proto::v1::{PollRequest, SessionRequest};
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::{PollRequest, SessionRequest};
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! A node together with the model's copy of its documents. Every page is checked against the model.
 
-use kvstore_internal_net::proto::v1::query_service_client::QueryServiceClient;
-use kvstore_internal_net::proto::v1::{BatchPutRequest, QueryRequest, item};
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{BatchPutRequest, QueryRequest, item};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Status};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kvstore_internal_net::proto::v1::aggregation_service_client::AggregationServiceClient;
-use kvstore_internal_net::proto::v1::{AggregateGroup, AggregateRequest, FieldTotals};
+use kvstore_net::proto::v1::aggregation_service_client::AggregationServiceClient;
+use kvstore_net::proto::v1::{AggregateGroup, AggregateRequest, FieldTotals};
 
 use super::model::{Collation, Json, Name, Part, Query};
 use super::store::{self, Cursor, Store};

@@ -7,7 +7,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, get_current_timestamp};
-use kvstore_internal_core::access::{TokenHash, make_token};
+use kvstore_core::access::{TokenHash, make_token};
 use rcgen::{KeyPair, PKCS_ED25519};
 use reqwest::{Client, Method};
 use rustix::process::Signal;

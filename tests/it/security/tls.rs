@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kvstore_internal_net::net::tls::{CallerSecurity, connect_secured};
-use kvstore_internal_net::net::{Client, Endpoint};
-use kvstore_internal_net::proto::v1::GetRequest;
+use kvstore_net::proto::v1::GetRequest;
+use kvstore_net::tls::{CallerSecurity, connect_secured};
+use kvstore_net::{Client, Endpoint};
 use rustix::process::Signal;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
@@ -68,7 +68,7 @@ async fn curl(
     let mut roots = RootCertStore::empty();
     let authority = CertificateDer::from_pem_file(directory.join("ca.crt")).expect("a CA");
     roots.add(authority).expect("it fits");
-    let provider = Arc::clone(kvstore_internal_net::net::tls::provider());
+    let provider = Arc::clone(kvstore_net::tls::provider());
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("known versions")

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use kvstore_internal_net::proto::v1::WatchRequest;
+use kvstore_net::proto::v1::WatchRequest;
 
 use crate::harness::program;
 use crate::support::node::{get, put, text};

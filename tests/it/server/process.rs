@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
 use rustix::process::Signal;
 use tonic::Code;
 

@@ -1,8 +1,8 @@
 //! Runs the same storage scenarios on every engine, through the public API.
 
-use kvstore_internal_db::node::Downtime;
-use kvstore_internal_net::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest};
-use kvstore_internal_server::server::restore_node;
+use kvstore_db::node::Downtime;
+use kvstore_net::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest};
+use kvstore_server::restore_node;
 use tonic::Code;
 
 use crate::support::node::{TestNode, eventually, get, put, reason, text};
@@ -219,7 +219,7 @@ async fn a_backup_can_be_verified_and_restored_and_damage_is_found() {
 }
 
 async fn backs_up_and_restores(engine: &str) {
-    use kvstore_internal_net::proto::admin::CreateBackupRequest;
+    use kvstore_net::proto::admin::CreateBackupRequest;
     let place = tempfile::tempdir().expect("a temporary directory");
     let backups = format!("kvstore.backup.dir={}", place.path().join("backups").display());
     let node = TestNode::with(&[engine, &backups]).await;
@@ -244,7 +244,7 @@ async fn backs_up_and_restores(engine: &str) {
     assert_eq!(taken.code(), Code::FailedPrecondition);
 
     let path = std::path::PathBuf::from(made.path);
-    kvstore_internal_backup::verify(&path).expect("whole");
+    kvstore_backup::verify(&path).expect("whole");
     let fresh = tempfile::tempdir().expect("a temporary directory");
     let mut loaded = crate::support::node::load(&fresh, &[engine.to_owned()]);
     loaded.base.storage.data_dir = fresh.path().join("restored");
@@ -262,9 +262,8 @@ async fn backs_up_and_restores(engine: &str) {
         restore_node(&path, &loaded, Downtime::Counted).is_err(),
         "the directory is not empty now"
     );
-    let server = kvstore_internal_server::server::Server::start(&loaded, std::sync::Arc::default())
-        .await
-        .expect("it starts");
+    let server =
+        kvstore_server::Server::start(&loaded, std::sync::Arc::default()).await.expect("it starts");
     let url = format!("http://{}/api/v1/kv/k/7", server.http_address);
     let found: serde_json::Value =
         reqwest::get(url).await.expect("an answer").json().await.expect("JSON");
@@ -277,7 +276,7 @@ async fn backs_up_and_restores(engine: &str) {
     let mut content = std::fs::read(&victim).expect("readable");
     content[10] ^= 1;
     std::fs::write(&victim, content).expect("writable");
-    let error = kvstore_internal_backup::verify(&path).expect_err("damaged").to_string();
+    let error = kvstore_backup::verify(&path).expect_err("damaged").to_string();
     assert!(error.contains(&*victim.to_string_lossy()), "{error} names {}", victim.display());
 }
 
@@ -291,7 +290,7 @@ async fn a_damaged_backup_is_refused_with_nothing_written() {
 /// Corrupts a backup in several ways, and checks that each restore is rejected. `file` names a file
 /// that every shard's directory has.
 async fn refuses_damage(engine: &str, file: &str) {
-    use kvstore_internal_net::proto::admin::CreateBackupRequest;
+    use kvstore_net::proto::admin::CreateBackupRequest;
     let place = tempfile::tempdir().expect("a temporary directory");
     let backups = format!("kvstore.backup.dir={}", place.path().join("backups").display());
     let shards = "kvstore.hash-ring.shards=2";
@@ -343,7 +342,7 @@ async fn refuses_damage(engine: &str, file: &str) {
     std::fs::write(&manifest, text).expect("writable");
 
     let configured = loaded.base.storage.engine;
-    loaded.base.storage.engine = kvstore_internal_config::Engine::Memory;
+    loaded.base.storage.engine = kvstore_config::Engine::Memory;
     let error = restore_node(&path, &loaded, Downtime::Counted).expect_err("another engine");
     let word = configured.as_str();
     assert!(error.to_string().contains(word) && !target.exists(), "{error}");

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_config::{self as config, NodeSettings, Sources};
-use kvstore_internal_core::telemetry::Metrics;
-use kvstore_internal_net::proto::admin::admin_service_client::AdminServiceClient;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
-use kvstore_internal_net::proto::v1::{GetRequest, PutRequest, get_response, put_request};
-use kvstore_internal_server::server::Server;
+use kvstore_config::{self as config, NodeSettings, Sources};
+use kvstore_core::telemetry::Metrics;
+use kvstore_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{GetRequest, PutRequest, get_response, put_request};
+use kvstore_server::Server;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 

@@ -1,10 +1,11 @@
 //! Tests calls that race with the node stopping or leaving its cluster.
 
-use super::*;
-use crate::api::call::Call;
-use crate::proto::v1::{
+use kvstore_api::call::Call;
+use kvstore_net::proto::v1::{
     BatchPutRequest, DeleteOperation, DeleteRequest, Operation, RangeRequest, TxnRequest, operation,
 };
+
+use super::*;
 
 fn call() -> Call {
     Call::within(Caller::OPEN, None, &RequestLimits::default())

@@ -4,18 +4,18 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, stream};
+use kvstore_api::call::Call;
+use kvstore_api::memory::CallMemory;
+use kvstore_api::middleware::admission::{AdmissionLayer, InFlight};
+use kvstore_db::budget::{Budget, ClientId, Share};
+use kvstore_net::proto::v1::{
+    Condition, FieldTest, PollRequest, TxnRequest, WatchRequest, condition, field_test,
+};
 use tokio::time::{Instant, resume, sleep};
 use tower::Layer as _;
 
 use super::watch::idle_node;
 use super::*;
-use crate::api::call::Call;
-use crate::api::memory::CallMemory;
-use crate::api::middleware::admission::{AdmissionLayer, InFlight};
-use crate::budget::{Budget, ClientId, Share};
-use crate::proto::v1::{
-    Condition, FieldTest, PollRequest, TxnRequest, WatchRequest, condition, field_test,
-};
 
 const MIB: usize = 1 << 20;
 
@@ -113,8 +113,8 @@ async fn upload_counts_against_the_timeout_of_the_client() {
     let (bench, token) = idle_node().await;
     let mut message = Vec::new();
     let poll = PollRequest { token: token.clone(), ..Default::default() };
-    crate::api::grpc::encoded::append_message(&mut message, &poll);
-    let target = format!("{}?token={token}", crate::api::rest::paths::POLL);
+    kvstore_api::grpc::encoded::append_message(&mut message, &poll);
+    let target = format!("{}?token={token}", kvstore_api::rest::paths::POLL);
 
     for (upload_seconds, is_grpc) in [(2, true), (2, false), (60, true), (60, false)] {
         let (request, data, router) = if is_grpc {

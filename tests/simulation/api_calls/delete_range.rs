@@ -1,7 +1,8 @@
 //! Tests `DeleteRange` over gRPC and REST, on a node with several shards.
 
+use kvstore_net::proto::v1::{DeleteRangeRequest, RangeRequest};
+
 use super::*;
-use crate::proto::v1::{DeleteRangeRequest, RangeRequest};
 
 fn range(start: &str, end: &str, prefix: &str) -> DeleteRangeRequest {
     let (start_key, end_key) = (start.to_owned(), end.to_owned());

@@ -19,7 +19,36 @@ use std::time::Duration;
 use ::http::{HeaderMap, Method, Request, StatusCode};
 use axum::body::Body;
 use futures::StreamExt as _;
-use kvstore_internal_monitoring::actuator;
+use kvstore_api::admin::cluster::{
+    ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused,
+};
+use kvstore_api::middleware::epoch::EPOCH_HEADER;
+use kvstore_api::*;
+use kvstore_backup::Agent;
+use kvstore_core::access::{Access, Caller, Document};
+use kvstore_core::cluster::NodeName;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::{Health, Metrics};
+use kvstore_core::types::{RequestLimits, ShardId};
+use kvstore_db::node::testing::{Files, TestReplica};
+use kvstore_db::router::Router;
+use kvstore_db::shard::Shard;
+use kvstore_net::proto::admin::admin_service_client::AdminServiceClient;
+use kvstore_net::proto::admin::{
+    self, AddNodeRequest, ClusterSettings, GetClusterSettingsRequest, ListNodesRequest,
+    ListNodesResponse, ListShardsRequest, MoveLeaderRequest, RemoveNodeRequest, ReplaceNodeRequest,
+    Shard as ShardPlace, UpdateClusterSettingsRequest,
+};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{
+    GetRequest, GetRingRequest, GetRingResponse, PutRequest, RingNode, RingShard, put_request,
+};
+use kvstore_server::admin::{AdminApi, Observer, Operations, grpc_routes};
+use kvstore_server::monitoring::actuator;
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::util::fs::RealFileSystem;
+use kvstore_storage::util::time::{Clock, SystemClock};
+use kvstore_storage::wal::Level;
 use parking_lot::Mutex;
 use prost::Message as _;
 use serde_json::Value;
@@ -27,39 +56,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
-
-use crate::access::Document;
-use crate::access::{Access, Caller};
-use crate::admin::{AdminApi, Observer, Operations, grpc_routes};
-use crate::api::admin::cluster::{
-    ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation, refused,
-};
-use crate::api::middleware::epoch::EPOCH_HEADER;
-use crate::api::*;
-use crate::backup::Agent;
-use crate::cluster::NodeName;
-use crate::db::node::testing::{Files, TestReplica};
-use crate::db::router::Router;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::admin_service_client::AdminServiceClient;
-use crate::proto::admin::{
-    self, AddNodeRequest, ClusterSettings, GetClusterSettingsRequest, ListNodesRequest,
-    ListNodesResponse, ListShardsRequest, MoveLeaderRequest, RemoveNodeRequest, ReplaceNodeRequest,
-    Shard as ShardPlace, UpdateClusterSettingsRequest,
-};
-use crate::proto::v1::kv_service_client::KvServiceClient;
-use crate::proto::v1::{
-    GetRequest, GetRingRequest, GetRingResponse, PutRequest, RingNode, RingShard, put_request,
-};
-use crate::shard::Shard;
-use crate::storage::memory::MemoryEnvironment;
-use crate::telemetry::Health;
-use crate::telemetry::Metrics;
-use crate::types::RequestLimits;
-use crate::types::ShardId;
-use crate::util::fs::RealFileSystem;
-use crate::util::time::{Clock, SystemClock};
-use crate::wal::Level;
 
 const SHARDS: u32 = 4;
 
@@ -173,10 +169,10 @@ impl ClusterAdmin for FakeCluster {
         self.note(format!("{change:?}"), settings)
     }
 
-    fn check_capability(&self, capability: crate::cluster::Capability) -> Result<()> {
+    fn check_capability(&self, capability: kvstore_core::cluster::Capability) -> Result<()> {
         if capability.since() > self.ring.lock().cluster_version {
-            let reason = crate::error::Reason::FailedPrecondition;
-            return Err(crate::error::Error::new(reason, capability.name()));
+            let reason = kvstore_core::error::Reason::FailedPrecondition;
+            return Err(kvstore_core::error::Error::new(reason, capability.name()));
         }
         Ok(())
     }
@@ -486,7 +482,7 @@ async fn shards_are_listed_with_what_this_node_stores_of_them() {
         bench.admin().list_shards(ListShardsRequest {}).await.expect("listed").into_inner();
     let keys: Vec<f64> = shards.shards.iter().map(|shard| shard.keys).collect();
     assert_eq!(keys.len(), 2 * SHARDS as usize, "remote shards are listed too");
-    let own = crate::db::router::shard_of(b"k", SHARDS).0 as usize;
+    let own = kvstore_db::router::shard_of(b"k", SHARDS).0 as usize;
     assert!((keys[own] - 1.0).abs() < 0.1 && (keys.iter().sum::<f64>() - 1.0).abs() < 0.1);
     let nodes = bench.admin().list_nodes(ListNodesRequest {}).await.expect("listed").into_inner();
     assert_eq!((nodes.epoch, nodes.nodes[0].moving), (5, 3));

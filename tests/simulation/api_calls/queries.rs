@@ -1,14 +1,14 @@
 //! Tests pointers, filters, projections, delimiters and counts through the gRPC API.
 
 use futures::TryStreamExt as _;
-
-use super::*;
-use crate::access::{Permission, allow};
-use crate::proto::v1::{
+use kvstore_core::access::{Permission, allow};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1::{
     BatchGetRequest, Consistency, CountRequest, Event, EventKind, FieldTest, GrantLeaseRequest,
     Item, PollRequest, RangeRequest, ScanRequest, WatchRequest, field_test, get_response, item,
 };
-use crate::shard::ChangeLogLimits;
+
+use super::*;
 
 async fn store(bench: &Bench, key: &str, text: &str) {
     let content = Some(put_request::Content::Value(text.to_owned()));

@@ -1,12 +1,12 @@
 //! Tests the parts of `QueryService` that need no index: membership, plans, validation and limits.
 //! `tests/it/api/indexes.rs` tests ordering, because only a real node builds indexes.
 
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{QueryRequest, QueryResponse, item};
 use serde_json::json;
 use tonic_types::StatusExt as _;
 
 use super::*;
-use crate::proto::v1::query_service_client::QueryServiceClient;
-use crate::proto::v1::{QueryRequest, QueryResponse, item};
 
 const DOCUMENTS: [(&str, &str); 5] = [
     ("o/1", r#"{"status": "open", "tags": ["a", 1.0]}"#),

@@ -5,13 +5,14 @@ mod key_history;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_backup::points::simulated::{SimArchive, SimWriter};
+use kvstore_db::router::Router;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_simulator::NodeIndex;
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::Clock as _;
+
 use super::sim_nodes::{COPIES, Nodes, run, split};
-use crate::backup::points::simulated::{SimArchive, SimWriter};
-use crate::db::router::Router;
-use crate::shard::ChangeLogLimits;
-use crate::sim::NodeIndex;
-use crate::util::fs::FileSystem;
-use crate::util::time::Clock as _;
 
 struct Scenario<'a> {
     nodes: &'a Nodes,

@@ -16,23 +16,23 @@ use std::fmt::Write as _;
 use ::http::{Response, header};
 use futures::{FutureExt as _, StreamExt as _};
 use http_body_util::BodyExt as _;
-use tower::{Layer as _, Service};
-
-use super::*;
-use crate::access::{
+use kvstore_api::middleware::audit::Audit;
+use kvstore_api::middleware::auth::AuthService;
+use kvstore_core::access::{
     Certificate, ChangeRecord, Connection, LastToken, Role, Secrets, Token, TokenHash, UserChange,
     make_proof, make_token,
 };
-use crate::api::middleware::audit::Audit;
-use crate::api::middleware::auth::AuthService;
-use crate::proto::v1::pipeline_service_client::PipelineServiceClient;
-use crate::proto::v1::session_request::Operation;
-use crate::proto::v1::{
+use kvstore_net::proto::v1::pipeline_service_client::PipelineServiceClient;
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::{
     BatchGetRequest, BatchPutRequest, DeleteRangeRequest, DeleteRequest, PipelineRequest,
     PipelinedCall, RangeRequest, ScanRequest, SessionRequest, WatchRequest, pipelined_result,
     session_response,
 };
-use crate::util::time::Timestamp;
+use kvstore_storage::util::time::Timestamp;
+use tower::{Layer as _, Service};
+
+use super::*;
 
 /// The callers, each identified by a letter in the tables. Lowercase callers are unauthenticated,
 /// so they can at most access open paths.

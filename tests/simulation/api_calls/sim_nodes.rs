@@ -3,14 +3,13 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvstore_backup::{Agent, BackupHandler};
+use kvstore_core::types::{Key, ShardId, Value};
+use kvstore_db::node::ShardRoute;
+use kvstore_db::router::{Put, RemoteReadServer, Router, shard_of};
+use kvstore_db::shard::Shard;
+use kvstore_simulator::{Cluster, PATIENCE, Shape, shape, simulate, wait};
 use tokio::time::Instant;
-
-use crate::backup::{Agent, BackupHandler};
-use crate::db::node::ShardRoute;
-use crate::db::router::{Put, RemoteReadServer, Router, shard_of};
-use crate::shard::Shard;
-use crate::sim::{Cluster, PATIENCE, Shape, shape, simulate, wait};
-use crate::types::{Key, ShardId, Value};
 
 /// The directory of each node's checkpoints.
 pub(super) const COPIES: &str = "/node/copies";

@@ -2,12 +2,12 @@
 
 mod encoding;
 
+use kvstore_core::access::{Permission, allow};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1::{PollRequest, WatchRequest, WatchResponse};
 use tokio::time::{Instant, pause};
 
 use super::*;
-use crate::access::{Permission, allow};
-use crate::proto::v1::{PollRequest, WatchRequest, WatchResponse};
-use crate::shard::ChangeLogLimits;
 
 /// Starts a node with change logs, and returns it with a token for the current position.
 pub(super) async fn idle_node() -> (Bench, String) {

@@ -5,16 +5,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{join, join_all, join3};
+use kvstore_core::cluster::Zone;
+use kvstore_core::error::{Reason, Result};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::{Admission, PAUSE_MAX, ShardRoute, pause_writes};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{PATIENCE, Shape, Weather, wait};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::sim_nodes::{Nodes, run, split};
-use crate::cluster::Zone;
-use crate::db::node::{Admission, PAUSE_MAX, ShardRoute, pause_writes};
-use crate::error::{Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::{PATIENCE, Shape, Weather, wait};
 
 /// A bound for Put latency that is far below the timeout of a barrier.
 const PUT_MAX: Duration = Duration::from_millis(100);

@@ -5,18 +5,18 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::NodeLifecycle;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::LogLimits;
+use kvstore_db::raft::health::LinkState;
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::seeds::sized_test;
+use kvstore_simulator::{Cluster, LinkFailure, NodeIndex, Shape, seeds, shape};
 use tokio::time::{Instant, sleep};
 
 use super::Check;
 use super::client::Client;
 use super::liveness::{await_rerouting, leaders, on_shape, probe, put};
-use crate::cluster::NodeLifecycle;
-use crate::db::node::LogLimits;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::health::LinkState;
-use crate::raft::types::GroupId;
-use crate::sim::seeds::sized_test;
-use crate::sim::{Cluster, LinkFailure, NodeIndex, Shape, seeds, shape};
 
 /// Clients must have their normal rate again this soon after a fault begins.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);

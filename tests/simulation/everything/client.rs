@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
+use kvstore_api::Api;
+use kvstore_api::call::Call;
+use kvstore_api::memory::{CALL_BYTES, CallMemory};
+use kvstore_core::access::{
+    Access, Caller, ChangeRecord, Connection, Document, LastToken, Role, Token, TokenHash,
+    UserChange, make_token,
+};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_db::budget::Share;
+use kvstore_net::proto::v1::{self, Consistency, get_response, item};
+use kvstore_simulator::NodeIndex;
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::{Instant, timeout};
 
 use super::Check;
 use super::deployment::{Deployment, Services};
 use super::world::{Entries, Entry, Snapshot, World};
-use crate::access::{
-    Access, Caller, ChangeRecord, Connection, Document, LastToken, Role, Token, TokenHash,
-    UserChange, make_token,
-};
-use crate::api::Api;
-use crate::api::call::Call;
-use crate::api::memory::{CALL_BYTES, CallMemory};
-use crate::budget::Share;
-use crate::error::{Error, Kind, Reason, Result};
-use crate::proto::v1::{self, Consistency, get_response, item};
-use crate::sim::NodeIndex;
-use crate::util::time::Timestamp;
 
 /// Maximum virtual time that a simulation run waits for any condition.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);

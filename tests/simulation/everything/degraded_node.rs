@@ -5,23 +5,23 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kvstore_api::Api;
+use kvstore_api::call::Call;
+use kvstore_core::access::{Caller, Role};
+use kvstore_core::error::{Reason, Result};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::check::Verdict;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::admin::ListNodesRequest;
+use kvstore_net::proto::admin::admin_service_server::AdminService as _;
+use kvstore_net::proto::v1::{
+    Consistency, GetRequest, GetRingRequest, PutRequest, RangeRequest, WatchRequest, put_request,
+};
+use kvstore_simulator::{GrayFault, NodeIndex, PATIENCE, Shape, seeds, shape, simulate, wait};
 use tokio::time::{sleep, timeout};
 
 use super::deployment::{Deployment, Services};
-use crate::access::{Caller, Role};
-use crate::api::Api;
-use crate::api::call::Call;
-use crate::db::node::check::Verdict;
-use crate::error::{Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::proto::admin::ListNodesRequest;
-use crate::proto::admin::admin_service_server::AdminService as _;
-use crate::proto::v1::{
-    Consistency, GetRequest, GetRingRequest, PutRequest, RangeRequest, WatchRequest, put_request,
-};
-use crate::raft::types::GroupId;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{GrayFault, NodeIndex, PATIENCE, Shape, seeds, shape, simulate, wait};
 
 const VICTIM: NodeIndex = 0;
 

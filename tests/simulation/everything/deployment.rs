@@ -4,27 +4,25 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use kvstore_api::readiness::Readiness;
+use kvstore_api::{self as api, Api, Member};
+use kvstore_backup::{self as backup, Agent};
+use kvstore_config::EtcdSettings;
+use kvstore_core::cluster::{KeyGroups, ShardGroups, ShardLayout, SplitPreference};
+use kvstore_core::telemetry::Health;
+use kvstore_core::types::{RequestLimits, ShardId};
+use kvstore_db::budget::{Account, Budget, ClientId};
+use kvstore_db::node::{Node, ShardRoute, SplitPolicy};
+use kvstore_db::raft::types::{GroupId, spawn};
+use kvstore_db::router::{RemoteReadServer, Router, maintenance};
+use kvstore_db::shard::{ChangeLogLimits, Shard};
+use kvstore_server::admin::{AdminApi, Observer, Operations};
+use kvstore_simulator::{Cluster, NodeIndex, Shape};
+use kvstore_storage::engine::memory::MemoryEnvironment;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-use crate::admin::{AdminApi, Observer, Operations};
-use crate::api::readiness::Readiness;
-use crate::api::{self, Api, Member};
-use crate::backup::{self, Agent};
-use crate::budget::{Account, Budget, ClientId};
-use crate::cluster::{KeyGroups, ShardGroups, ShardLayout, SplitPreference};
-use crate::config::EtcdSettings;
-use crate::db::node::{Node, ShardRoute, SplitPolicy};
-use crate::db::router::maintenance;
-use crate::db::router::{RemoteReadServer, Router};
-use crate::raft::types::{GroupId, spawn};
-use crate::shard::{ChangeLogLimits, Shard};
-use crate::sim::{Cluster, NodeIndex, Shape};
-use crate::storage::memory::MemoryEnvironment;
-use crate::telemetry::Health;
-use crate::types::{RequestLimits, ShardId};
 
 /// The directory in which a node keeps its checkpoints for a backup.
 pub(super) const COPIES: &str = "/node/copies";

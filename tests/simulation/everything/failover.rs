@@ -6,18 +6,18 @@
 use std::time::Duration;
 
 use futures::future::{join, try_join_all};
+use kvstore_api::Api;
+use kvstore_api::call::Call;
+use kvstore_core::access::Caller;
+use kvstore_core::error::{Kind, Result};
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::proto::v1::{self, Consistency, put_request};
+use kvstore_simulator::{NodeIndex, Shape, seeds, shape};
 use tokio::time::Instant;
 
 use super::Check;
 use super::client::Client;
 use super::liveness::on_configured;
-use crate::access::Caller;
-use crate::api::Api;
-use crate::api::call::Call;
-use crate::error::{Kind, Result};
-use crate::proto::v1::{self, Consistency, put_request};
-use crate::raft::types::GroupId;
-use crate::sim::{NodeIndex, Shape, seeds, shape};
 
 /// The longest time that an operation may take.
 const LATENCY_MAX: Duration = Duration::from_millis(500);

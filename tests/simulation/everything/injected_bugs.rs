@@ -5,12 +5,13 @@
 //! run the test with `KVSTORE_SIM_SEEDS=20` and `--nocapture`: it lists every seed that finds the
 //! bug.
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::seeds::selected;
+
 use super::lifecycle::Extent::{self, EtcdUntilFive, Full, Resharding, UntilSplit, WrongClocks};
 use super::resharding::{Fault, Stage};
 use super::run::{Report, run_with};
 use super::workloads;
-use crate::injected_bugs::{self, Bug};
-use crate::sim::seeds::selected;
 
 /// Maximum number of seeds to try before an injected bug counts as undetected.
 const SEEDS: u64 = 60;

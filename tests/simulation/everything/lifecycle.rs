@@ -5,6 +5,10 @@
 
 use std::ops::Range;
 
+use kvstore_api::ClusterAdmin as _;
+use kvstore_core::cluster::Release;
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{Appetite, Cluster, Nemesis, NodeIndex, renew};
 use tokio::time::sleep;
 
 use super::Check;
@@ -13,10 +17,6 @@ use super::resharding::{Absence, AimedFault};
 use super::rolling_restart::{await_ready, committed_indexes};
 use super::run::eventually;
 use super::world::World;
-use crate::api::ClusterAdmin as _;
-use crate::cluster::Release;
-use crate::raft::types::GroupId;
-use crate::sim::{Appetite, Cluster, Nemesis, NodeIndex, renew};
 
 /// The phases that a run goes through.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -5,6 +5,17 @@
 use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
+use kvstore_api::call::Call;
+use kvstore_core::access::Caller;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::Leadership;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1::{self, Consistency, put_request};
+use kvstore_simulator::seeds::sized_test;
+use kvstore_simulator::{
+    Cluster, GrayFault, LinkFailure, NodeIndex, Shape, seeds, shape, simulate,
+};
 use tokio::time::{Instant, sleep};
 
 use super::Check;
@@ -13,15 +24,6 @@ use super::deployment::Deployment;
 use super::lifecycle::Operator;
 use super::run::eventually;
 use super::world::World;
-use crate::access::Caller;
-use crate::api::call::Call;
-use crate::injected_bugs::{self, Bug};
-use crate::proto::v1::{self, Consistency, put_request};
-use crate::raft::Leadership;
-use crate::raft::types::GroupId;
-use crate::shard::ChangeLogLimits;
-use crate::sim::seeds::sized_test;
-use crate::sim::{Cluster, GrayFault, LinkFailure, NodeIndex, Shape, seeds, shape, simulate};
 
 /// The healthy nodes must serve normally again this soon after a fault begins.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);

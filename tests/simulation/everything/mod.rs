@@ -1,6 +1,6 @@
 //! One deterministic simulation with every feature on.
 //!
-//! Clients run all operations together through [`Api`](crate::api::Api). Meanwhile the cluster
+//! Clients run all operations together through [`Api`](kvstore_api::Api). Meanwhile the cluster
 //! grows from 1 to 3 to 5 nodes, splits, shrinks, renews a wiped node and is upgraded from cluster
 //! version 2 to 7, under crashes, pauses, partitions, disk errors and clock skew. At the end a
 //! backup is restored into new clusters.
@@ -52,12 +52,12 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
+use kvstore_simulator::seeds::{replay_command, run_all, selected};
 use parking_lot::Mutex;
 
 use self::lifecycle::Extent;
 use self::run::{Report, run, run_with};
 use self::workloads::Workload;
-use crate::sim::seeds::{replay_command, run_all, selected};
 
 /// The result of a check. The error describes the violation.
 type Check<T = ()> = Result<T, String>;

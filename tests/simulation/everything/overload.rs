@@ -7,15 +7,15 @@ mod scenarios;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Value, Version};
+use kvstore_db::router::Put;
+use kvstore_simulator::{Cluster, NodeIndex};
 use tokio::time::{Instant, sleep};
 
 use super::Check;
 use super::deployment::Deployment;
 use super::lifecycle::Operator;
-use crate::db::router::Put;
-use crate::error::Result;
-use crate::sim::{Cluster, NodeIndex};
-use crate::types::{Key, Value, Version};
 
 /// Small writes must be fast again this soon after the last large write has returned.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);

@@ -4,6 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kvstore_api::ClusterAdmin as _;
+use kvstore_api::call::Call;
+use kvstore_core::access::Caller;
+use kvstore_core::error::{Reason, Result};
+use kvstore_core::types::REQUEST_ID_KEPT;
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::proto::admin::{LeaderZones, UpdateClusterSettingsRequest};
+use kvstore_net::proto::v1::{self, put_request};
+use kvstore_simulator::{Cluster, NodeIndex, Shape, seeds, shape};
 use tokio::time::{Instant, sleep};
 
 use super::client::Client;
@@ -14,15 +23,6 @@ use super::resharding::deploy_manual;
 use super::run::{eventually, random_history, random_shape, run_with};
 use super::world::World;
 use super::{Check, run_seeds, workloads};
-use crate::access::Caller;
-use crate::api::ClusterAdmin as _;
-use crate::api::call::Call;
-use crate::error::{Reason, Result};
-use crate::proto::admin::{LeaderZones, UpdateClusterSettingsRequest};
-use crate::proto::v1::{self, put_request};
-use crate::raft::types::GroupId;
-use crate::sim::{Cluster, NodeIndex, Shape, seeds, shape};
-use crate::types::REQUEST_ID_KEPT;
 
 const ZONES: &[&str] = &["east", "east", "west", "west", "north"];
 const REGIONS: [&str; 3] = ["east", "west", "north"];

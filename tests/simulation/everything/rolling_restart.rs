@@ -6,6 +6,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kvstore_api::ClusterAdmin as _;
+use kvstore_core::types::ShardId;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::seeds::{run_all, selected};
+use kvstore_simulator::{Cluster, NodeIndex, Shape, shape};
 use tokio::time::{Instant, sleep};
 
 use super::Check;
@@ -13,12 +19,6 @@ use super::client::{Client, TIMEOUT};
 use super::lifecycle::Operator;
 use super::liveness::{check_healthy, on_shape, probe};
 use super::run::eventually;
-use crate::api::ClusterAdmin as _;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::seeds::{run_all, selected};
-use crate::sim::{Cluster, NodeIndex, Shape, shape};
-use crate::types::ShardId;
 
 /// Writes must succeed this soon after a node has stopped.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);

@@ -11,6 +11,10 @@ use std::time::Duration;
 
 use futures::future::try_join;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
+use kvstore_core::cluster::{KeyGroups, ShardLayout, VersionGate as _};
+use kvstore_db::node::LogLimits;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_simulator::{Invariants, NodeIndex, Shape, panics, prefetched_rows, shape, simulate};
 use tokio::time::{Instant, sleep};
 
 use super::client::{Client, TIMEOUT};
@@ -19,10 +23,6 @@ use super::lifecycle::{Extent, Operator};
 use super::workloads::{self, Workload};
 use super::world::World;
 use super::{Check, regions, resharding};
-use crate::cluster::{KeyGroups, ShardLayout, VersionGate as _};
-use crate::db::node::LogLimits;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{Invariants, NodeIndex, Shape, panics, prefetched_rows, shape, simulate};
 
 /// Interval at which conditions and Raft invariants are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -114,19 +114,19 @@ pub(super) fn run_with(
 /// True if killed processes and firewalls cause crash hints. The seeds in `injected_bugs` were chosen
 /// without hints.
 fn has_crash_hints(seed: u64) -> bool {
-    matches!(seed % 5, 0 | 3) && !crate::injected_bugs::is_any()
+    matches!(seed % 5, 0 | 3) && !kvstore_db::injected_bugs::is_any()
 }
 
 /// True if the nodes encrypt their files, and rotate their keys at every restart.
 fn is_encrypted(seed: u64) -> bool {
-    seed % 3 == 1 && !crate::injected_bugs::is_any()
+    seed % 3 == 1 && !kvstore_db::injected_bugs::is_any()
 }
 
 /// In every fourth seed, one of the first three nodes has so little memory that leaders execute
 /// ordinary commands before proposing them, and that the node streams its larger entries.
 fn small_node(seed: u64) -> Option<(NodeIndex, u64)> {
     let node = usize::try_from(seed / 4 % 3).expect("a small number");
-    (seed % 4 == 1 && !crate::injected_bugs::is_any()).then_some((node, SMALL_NODE_BYTES))
+    (seed % 4 == 1 && !kvstore_db::injected_bugs::is_any()).then_some((node, SMALL_NODE_BYTES))
 }
 
 /// True if the cluster of this seed is split with key groups.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::{NodeIndex, Shape, shape};
 use tokio::time::{Instant, sleep};
 
 use super::Check;
 use super::client::Client;
 use super::liveness::{leaders, on_shape, put};
-use crate::injected_bugs::{self, Bug};
-use crate::sim::{NodeIndex, Shape, shape};
 
 /// Gives each node the sync delay that `delay_ms` returns for that node and the elapsed seconds.
 /// Returns the highest number of nodes that turned their clients away at the same time.

@@ -5,20 +5,20 @@
 use std::time::Duration;
 
 use futures::future::join;
+use kvstore_api::ClusterAdmin as _;
+use kvstore_backup::key_group_rule;
+use kvstore_core::cluster::{Capability, ClusterState, ShardGroups, ShardLayout};
+use kvstore_core::error::Reason;
+use kvstore_db::raft::Replica;
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::proto::admin::SplitClusterRequest;
+use kvstore_simulator::{Cluster, NodeIndex, Weather};
 use tokio::time::{Instant, sleep};
 
 use super::Check;
 use super::client::{Client, TIMEOUT};
 use super::lifecycle::Operator;
 use super::world::SplitSpan;
-use crate::api::ClusterAdmin as _;
-use crate::backup::key_group_rule;
-use crate::cluster::{Capability, ClusterState, ShardGroups, ShardLayout};
-use crate::error::Reason;
-use crate::proto::admin::SplitClusterRequest;
-use crate::raft::Replica;
-use crate::raft::types::GroupId;
-use crate::sim::{Cluster, NodeIndex, Weather};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

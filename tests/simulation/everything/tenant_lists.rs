@@ -1,6 +1,14 @@
 //! ListQuotas and ListTenants name a tenant only to users who may read its keys, and an error
 //! reports the tenant's usage only to them.
 
+use kvstore_core::access::Role;
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::session_response::Result as Response;
+use kvstore_net::proto::v1::{
+    BatchPutRequest, ListQuotasRequest, ListTenantsRequest, SetQuotaRequest,
+};
+use kvstore_simulator::{Shape, shape};
 use tonic_types::RpcStatusExt as _;
 
 use super::Check;
@@ -8,12 +16,6 @@ use super::client::{Client, Request};
 use super::liveness::on_shape;
 use super::workloads::requests::{add, batch, keys, put, txn};
 use super::workloads::sessions::pipeline;
-use crate::access::Role;
-use crate::error::{Error, Reason};
-use crate::proto::v1::session_request::Operation;
-use crate::proto::v1::session_response::Result as Response;
-use crate::proto::v1::{BatchPutRequest, ListQuotasRequest, ListTenantsRequest, SetQuotaRequest};
-use crate::sim::{Shape, shape};
 
 /// Lists the tenants in pages of one.
 async fn tenants(client: &Client<'_>, prefix: &str) -> Vec<String> {

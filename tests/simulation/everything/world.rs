@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::ShardGroups;
+use kvstore_net::proto::v1::{Item, item};
+use kvstore_simulator::Record;
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -15,9 +18,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::Check;
 use super::workloads::{self, Workload};
-use crate::cluster::ShardGroups;
-use crate::proto::v1::{Item, item};
-use crate::sim::Record;
 
 /// Longest pause of a client between two steps during a burst, in milliseconds.
 const BURST_THINK_MS: u64 = 6;

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
+use kvstore_core::error::Reason;
+use kvstore_net::proto::v1::{BatchGetRequest, DeleteRequest, PutRequest, put_request};
+use kvstore_simulator::NodeIndex;
 use tokio::time::sleep;
 
 use super::Check;
 use super::lifecycle::Operator;
 use super::run::eventually;
-use crate::error::Reason;
-use crate::proto::v1::{BatchGetRequest, DeleteRequest, PutRequest, put_request};
-use crate::sim::NodeIndex;
 
 const KEY: &str = "clock/canary";
 const TTL_SECONDS: u32 = 1_000;

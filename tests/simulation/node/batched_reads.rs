@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use kvstore_db::raft::confirm_all;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::network::Weather;
+use kvstore_simulator::run::simulate;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{PATIENCE, shape};
-use crate::raft::confirm_all;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::network::Weather;
-use crate::sim::run::simulate;
 
 const GROUPS: u32 = 40;
 

@@ -7,33 +7,32 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::NodeName;
+use kvstore_core::types::ShardId;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::check::{GroupReport, ReplicaStatus, Verdict};
+use kvstore_db::node::{Node, lost_meta};
+use kvstore_db::raft::types::{GroupId, ReplicaId};
+use kvstore_db::state_machine::record::document_key;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::network::NodeIndex;
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::seeds::sized_test;
+use kvstore_simulator::{access, newcomer};
+use kvstore_storage::engine::{Durability, WriteBatch};
+use kvstore_storage::util::fs::FileSystem;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, PATIENCE, put, shape, wait};
-use crate::cluster::NodeName;
-use crate::db::node::check::{GroupReport, ReplicaStatus, Verdict};
-use crate::db::node::{Node, lost_meta};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::{GroupId, ReplicaId};
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::network::NodeIndex;
-use crate::sim::newcomer;
-use crate::sim::run::simulate;
-use crate::sim::seeds::sized_test;
-use crate::state_machine::record::document_key;
-use crate::storage::{Durability, WriteBatch};
-use crate::types::ShardId;
-use crate::util::fs::FileSystem;
 
 const ENGINES: &str = "/node/data";
 
 /// Runs `scenario` with `count` seeds, unless the environment selects others.
 fn for_seeds(count: u64, scenario: impl AsyncFn(u64)) {
-    for seed in crate::sim::seeds::selected(count, &[]) {
+    for seed in kvstore_simulator::seeds::selected(count, &[]) {
         println!("KVSTORE_SIM_SEED={seed}");
         simulate(seed, async || scenario(seed).await);
     }
@@ -85,7 +84,7 @@ fn corrupt(cluster: &Cluster, index: NodeIndex) {
 fn corrupt_group(cluster: &Cluster, index: NodeIndex, group: GroupId) {
     let engine = node(cluster, index).replica(group).expect("a replica").state().engine();
     engine.flush().expect("it is flushed");
-    engine.compact(crate::storage::KeyRange::ALL).expect("it is compacted");
+    engine.compact(kvstore_storage::engine::KeyRange::ALL).expect("it is compacted");
     // The first engine belongs to the meta group.
     let name = if group == GroupId::META { "engine-1" } else { "engine-2" };
     let directory = Path::new(ENGINES).join(name);
@@ -237,7 +236,7 @@ fn survivors_of_corruption(seed: u64, victims: &[NodeIndex]) -> (Vec<NodeIndex>,
 }
 
 fn two_corrupt_replicas_are_rebuilt_from_the_intact_one(seeds: u64) {
-    for seed in crate::sim::seeds::selected(seeds, &[]) {
+    for seed in kvstore_simulator::seeds::selected(seeds, &[]) {
         println!("KVSTORE_SIM_SEED={seed}");
         let intact = usize::try_from(seed % 3).expect("it is small");
         let victims = [(intact + 1) % 3, (intact + 2) % 3];
@@ -300,7 +299,10 @@ fn lower_replication_factor_keeps_the_only_intact_replica() {
 
         let meta = Arc::clone(node(&cluster, 0).meta());
         let lowered = meta.change(|state| {
-            state.set(crate::cluster::Settings { replication_factor: 1, ..state.settings.clone() })
+            state.set(kvstore_core::cluster::Settings {
+                replication_factor: 1,
+                ..state.settings.clone()
+            })
         });
         lowered.await.expect("the setting is valid");
         sleep(PATIENCE).await;

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, IndexDefinition, KeyGroups, ShardLayout, SplitRequest};
+use kvstore_core::command::{Change, Command, IndexCommand};
+use kvstore_core::error::Result;
+use kvstore_core::types::Value;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::{LogLimits, Node, SplitPolicy};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::{NodeIndex, access};
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::cluster::{ClusterState, IndexDefinition, KeyGroups, ShardLayout, SplitRequest};
-use crate::command::{Change, Command, IndexCommand};
-use crate::db::node::{LogLimits, Node, SplitPolicy};
-use crate::error::Result;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::sim::{NodeIndex, access};
-use crate::types::Value;
 
 const SHARDS: u32 = 4;
 const SOURCE: GroupId = GroupId(SHARDS);

@@ -4,15 +4,15 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, ShardLayout};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::cluster::{ClusterState, ShardLayout};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
 
 const SHARDS: u32 = 2;
 const SOURCE: GroupId = GroupId(SHARDS);

@@ -5,22 +5,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::access::Role;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::{CLOCKS, Node, TABLE};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::seeds::{self, sized_test};
+use kvstore_simulator::{NodeIndex, access, newcomer};
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::fs::{FileSystem, read_file};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
 use super::resharding::{begin, owner, state};
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::access::Role;
-use crate::db::node::{CLOCKS, Node, TABLE};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::sim::seeds::{self, sized_test};
-use crate::sim::{NodeIndex, access, newcomer};
-use crate::storage::KeyRange;
-use crate::util::fs::{FileSystem, read_file};
 
 const KEYS: u64 = 40;
 const VALUE_BYTES: usize = 500;

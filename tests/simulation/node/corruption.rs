@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_db::raft::types::{GroupId, ReplicaId};
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_storage::util::fs::FileSystem as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::scenarios::{GROUP, put, shape, wait};
-use crate::raft::types::{GroupId, ReplicaId};
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::util::fs::FileSystem as _;
 
 const NODE: usize = 1;
 

@@ -4,23 +4,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kvstore_json::Patch;
-use tokio::time::sleep;
-
-use super::scenarios::{GROUP, PATIENCE, shape, wait};
-use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
-use crate::command::{
+use kvstore_core::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
+use kvstore_core::command::{
     Change, Command, LeaseUser, Operation, Outcome, Prepare, TtlSeconds, Txn, TxnId, TxnOutcome,
     TxnStep, Update,
 };
-use crate::error::{Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::types::{Key, ShardId, Value};
-use crate::util::time::Timestamp;
+use kvstore_core::error::{Reason, Result};
+use kvstore_core::types::{Key, ShardId, Value};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_json::Patch;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_storage::util::time::Timestamp;
+use tokio::time::sleep;
+
+use super::scenarios::{GROUP, PATIENCE, shape, wait};
 
 const DOCUMENTS: usize = 24;
 const DOCUMENT_BYTES: usize = 50_000;

@@ -3,20 +3,20 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvstore_core::command::{Change, Outcome};
+use kvstore_core::error::Reason;
+use kvstore_core::types::Value;
+use kvstore_db::node::LogLimits;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::seeds::sized_test;
+use kvstore_storage::engine::KeyRange;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::scenarios::{GROUP, PATIENCE, led_by_first, put, shape, wait};
-use crate::command::{Change, Outcome};
-use crate::db::node::LogLimits;
-use crate::error::Reason;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::sim::seeds::sized_test;
-use crate::storage::KeyRange;
-use crate::types::Value;
 
 /// The log stays below every threshold that applies under load, so only its age shrinks it.
 fn idle_log_shrinks_after_a_grace_period(cluster_sizes: &[usize]) {

@@ -5,20 +5,20 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, ShardLayout};
+use kvstore_core::types::Version;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::check::Verdict;
+use kvstore_db::node::{Node, ReshardingPhase, ReshardingProgress};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::record::{LAST_VERSION, document_key, document_row};
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::{NodeIndex, access};
+use kvstore_storage::engine::{Durability, WriteBatch};
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::cluster::{ClusterState, ShardLayout};
-use crate::db::node::check::Verdict;
-use crate::db::node::{Node, ReshardingPhase, ReshardingProgress};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::sim::{NodeIndex, access};
-use crate::state_machine::record::{LAST_VERSION, document_key, document_row};
-use crate::storage::{Durability, WriteBatch};
-use crate::types::Version;
 
 /// The key that is corrupted. It sorts after the other keys, so a scan reads it last.
 const KEY: &str = "victim";
@@ -46,7 +46,7 @@ fn two_shards() -> Shape {
 
 /// Runs `script`, and asserts that all replicas finally have the value `expected`.
 fn assert_ends_with(expected: u64, shape: &Shape, script: impl AsyncFn(&Scenario)) {
-    for seed in crate::sim::seeds::selected(1, &[]) {
+    for seed in kvstore_simulator::seeds::selected(1, &[]) {
         println!("KVSTORE_SIM_SEED={seed}");
         simulate(seed, async || {
             let scenario = Scenario::start(shape.clone(), seed).await;

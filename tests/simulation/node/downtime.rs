@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::command::Change;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::state_machine::record::document_key;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::seeds::sized_test;
+use kvstore_storage::engine::StorageEngine;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, PATIENCE, SEEDS, shape, wait};
-use crate::command::Change;
-use crate::injected_bugs::{self, Bug};
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::sim::seeds::sized_test;
-use crate::state_machine::record::document_key;
-use crate::storage::StorageEngine;
 
 const HOUR_MS: i64 = 3_600_000;
 const TTL_SECONDS: u32 = 100;

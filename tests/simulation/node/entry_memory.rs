@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::command::{Change, Operation, Outcome, Prepare, Txn, TxnId, TxnStep, Update};
+use kvstore_core::error::{Reason, Result};
+use kvstore_core::types::{Key, ShardId, Value};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::sleep;
 
 use super::scenarios::{GROUP, PATIENCE, shape, wait};
-use crate::command::{Change, Operation, Outcome, Prepare, Txn, TxnId, TxnStep, Update};
-use crate::error::{Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::types::{Key, ShardId, Value};
-use crate::util::time::Timestamp;
 
 const DOCUMENTS: usize = 16;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::EntryRules;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
 use tokio::time::sleep;
 
 use super::scenarios::{GROUP, shape, wait};
-use crate::command::EntryRules;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
 
 #[test]
 fn entry_rules_follow_the_cluster_version() {

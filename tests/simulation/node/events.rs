@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use kvstore_db::node::Node;
+use kvstore_db::node::events::{Event, EventKind};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
 use tokio::time::sleep;
 
 use super::scenarios::{PATIENCE, led_by_first, shape, wait};
-use crate::db::node::Node;
-use crate::db::node::events::{Event, EventKind};
-use crate::raft::types::GroupId;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
 
 fn node(cluster: &Cluster, index: usize) -> Arc<Node> {
     cluster.running(index).expect("up").node

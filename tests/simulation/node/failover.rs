@@ -4,16 +4,16 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::defaults::ELECTION_TIMEOUT;
+use kvstore_simulator::network::{NodeIndex, Weather};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::seeds::selected;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, PATIENCE, put, shape, wait};
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::defaults::ELECTION_TIMEOUT;
-use crate::sim::network::{NodeIndex, Weather};
-use crate::sim::run::simulate;
-use crate::sim::seeds::selected;
 
 /// The gap after an election on crash hints.
 const FAST: Range<Duration> = Duration::ZERO..Duration::from_millis(250);

@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use futures::future::join;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::Cluster;
+use kvstore_simulator::defaults::ELECTION_TIMEOUT;
+use kvstore_simulator::network::NodeIndex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::failover::{run, term, voters, with_hints};
 use super::scenarios::{GROUP, PATIENCE, put, wait};
-use crate::injected_bugs::{self, Bug};
-use crate::sim::access;
-use crate::sim::cluster::Cluster;
-use crate::sim::defaults::ELECTION_TIMEOUT;
-use crate::sim::network::NodeIndex;
 
 /// An outage that is long enough for an election on hints, but too short for one on timeouts.
 const OUTAGE: Duration = Duration::from_millis(400);

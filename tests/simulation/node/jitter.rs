@@ -4,20 +4,20 @@
 use std::future::pending;
 use std::time::Duration;
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::health::LinkState;
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::peers::transport::Lane;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::network::NodeIndex;
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::{access, seeds};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, PATIENCE, put, shape, wait};
-use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Lane;
-use crate::raft::health::LinkState;
-use crate::raft::types::GroupId;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::network::NodeIndex;
-use crate::sim::run::simulate;
-use crate::sim::{access, seeds};
 
 type Check = Result<(), String>;
 type Link = (NodeIndex, NodeIndex);

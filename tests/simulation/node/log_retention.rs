@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::LogLimits;
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
 use tokio::time::sleep;
 
 use super::scenarios::{GROUP, PATIENCE, led_by_first, put, shape, wait};
-use crate::db::node::LogLimits;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
 
 /// The oldest entries of the shared log belong to an idle group. Once the log is too large, they
 /// are purged even though the group has fewer than the `log_keep` entries that it normally retains.

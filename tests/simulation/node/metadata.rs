@@ -1,7 +1,8 @@
 //! Tests changes to the cluster state, in virtual time.
 
+use kvstore_simulator::run::simulate;
+
 use super::scenarios::{SEEDS, led_by_first, wait};
-use crate::sim::run::simulate;
 
 #[test]
 fn node_reads_its_own_change_of_the_cluster_state() {

@@ -8,17 +8,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::Settings;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::LogLimits;
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::newcomer;
+use kvstore_simulator::run::simulate;
+use kvstore_storage::util::fs::FileSystem as _;
 use tokio::time::sleep;
 
 use super::scenarios::{GROUP, put, shape, wait};
-use crate::cluster::Settings;
-use crate::db::node::LogLimits;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::newcomer;
-use crate::sim::run::simulate;
-use crate::util::fs::FileSystem as _;
 
 /// The index of the node that joins the cluster.
 const NEWCOMER: usize = 3;
@@ -266,13 +266,13 @@ fn node_without_its_replica_table_refuses_to_start() {
         cluster.crash(1, true);
         let fs = cluster.fs(1);
         let table = std::path::Path::new("/node/replicas.json");
-        let kept = crate::util::fs::read_file(&fs, table, 1 << 20).expect("it is there");
+        let kept = kvstore_storage::util::fs::read_file(&fs, table, 1 << 20).expect("it is there");
         fs.remove(table).expect("a disk that works");
         let refused = cluster.start(1).await.expect_err("the replica table is missing");
         assert!(refused.message().contains("no replicas.json"), "{refused}");
         cluster.lose_power(1);
         let fs = cluster.fs(1);
-        crate::util::fs::replace_file(&fs, "/node".as_ref(), "replicas.json", &kept)
+        kvstore_storage::util::fs::replace_file(&fs, "/node".as_ref(), "replicas.json", &kept)
             .expect("a disk that works");
         cluster.start(1).await.expect("all is there as before");
         wait("the node rejoins", || cluster.check_converged().is_ok()).await;

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{KeyGroups, SplitRequest};
+use kvstore_db::node::{Countdown, Node, SplitPolicy};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
 use tokio::time::{Instant, advance, sleep, sleep_until};
 
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::cluster::{KeyGroups, SplitRequest};
-use crate::db::node::{Countdown, Node, SplitPolicy};
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
 
 const CHILDREN: u32 = 4;
 const GRACE_PERIOD: Duration = Duration::from_secs(15);

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::Replica;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, PATIENCE, SEEDS, put, shape, start_led_by_first, timers_only, wait};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::Replica;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
 
 fn replica(cluster: &Cluster, node: usize) -> Arc<Replica> {
     cluster.running(node).expect("up").replica(GROUP)

@@ -16,10 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use kvstore_simulator::run::{Report, run_seed};
+use kvstore_simulator::seeds::{replay_command, run_all, selected};
 use parking_lot::Mutex;
-
-use crate::sim::run::{Report, run_seed};
-use crate::sim::seeds::{replay_command, run_all, selected};
 
 const TEST: &str = "node::random::clusters";
 

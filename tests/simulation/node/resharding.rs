@@ -4,19 +4,18 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, ShardGroups, ShardLayout};
+use kvstore_core::command::{Change, Split};
+use kvstore_core::types::Version;
+use kvstore_db::node::{Node, ReshardingPhase, ReshardingProgress};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::record::document_key;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::{NodeIndex, access};
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
-use crate::command::{Change, Split};
-use crate::db::node::{Node, ReshardingPhase, ReshardingProgress};
-use crate::raft::types::GroupId;
-use crate::sim::NodeIndex;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::state_machine::record::document_key;
-use crate::types::Version;
 
 const SOURCES: [GroupId; 2] = [GroupId(0), GroupId(1)];
 const KEYS: u64 = 12;

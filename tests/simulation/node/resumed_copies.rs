@@ -9,26 +9,26 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, ShardGroups, VersionGate as _};
+use kvstore_core::command::{
+    Change, ChangeLogUpdate, LeaseCommand, LeaseUser, Prepare, TtlSeconds, Txn, TxnId, TxnStep,
+};
+use kvstore_core::types::{LeaseId, ShardId};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::{ReshardingPhase, ReshardingProgress};
+use kvstore_db::raft::Replica;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::key_history::rows::VERSION;
+use kvstore_db::state_machine::record::{DOCUMENT, document_key};
+use kvstore_db::state_machine::row_kinds::is_copied;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::{NodeIndex, access};
+use kvstore_storage::engine::{Direction, KeyRange};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::resharding::{begin, owner, reach, state};
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::cluster::{Capability, ShardGroups, VersionGate as _};
-use crate::command::{
-    Change, ChangeLogUpdate, LeaseCommand, LeaseUser, Prepare, TtlSeconds, Txn, TxnId, TxnStep,
-};
-use crate::db::node::{ReshardingPhase, ReshardingProgress};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::Replica;
-use crate::raft::types::GroupId;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::sim::{NodeIndex, access};
-use crate::state_machine::key_history::rows::VERSION;
-use crate::state_machine::record::{DOCUMENT, document_key};
-use crate::state_machine::row_kinds::is_copied;
-use crate::storage::{Direction, KeyRange};
-use crate::types::{LeaseId, ShardId};
 
 /// The size of a value, and the bytes that a node scans per second.
 const VALUE_BYTES: usize = 1_000;

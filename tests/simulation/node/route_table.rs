@@ -6,18 +6,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use tokio::time::sleep;
-
-use crate::cluster::{
+use kvstore_core::cluster::{
     Capability, ClusterState, ShardGroups, ShardLayout, VersionGate as _, placement_hash, slice_of,
 };
-use crate::command::{Change, Outcome};
-use crate::db::node::Node;
-use crate::error::Reason;
-use crate::raft::types::GroupId;
-use crate::raft::write_order::WriteSequence;
-use crate::sim::{Cluster, PATIENCE, Shape, Weather, access, seeds, shape, simulate, wait};
-use crate::types::{ShardId, Version};
+use kvstore_core::command::{Change, Outcome};
+use kvstore_core::error::Reason;
+use kvstore_core::types::{ShardId, Version};
+use kvstore_db::node::Node;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::raft::write_order::WriteSequence;
+use kvstore_simulator::{Cluster, PATIENCE, Shape, Weather, access, seeds, shape, simulate, wait};
+use tokio::time::sleep;
 
 fn node(cluster: &Cluster, index: usize) -> Arc<Node> {
     cluster.running(index).expect("the node is up").node

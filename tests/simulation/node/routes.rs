@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::command::{Command, Outcome, encode_proposal};
+use kvstore_core::types::Version;
+use kvstore_db::raft::message::{Envelope, Rejection, Reply, Request};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
-use crate::command::{Command, Outcome, encode_proposal};
-use crate::raft::message::{Envelope, Rejection, Reply, Request};
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::types::Version;
-use crate::util::time::Timestamp;
 
 /// The number of puts in a scenario.
 const PUTS: u64 = 300;
@@ -47,7 +47,7 @@ fn check_versions(versions: &[Version], before: u64) {
 }
 
 async fn applied(cluster: &Cluster, node: usize) -> u64 {
-    let look = |_: &dyn crate::storage::StorageEngine| Ok(());
+    let look = |_: &dyn kvstore_storage::engine::StorageEngine| Ok(());
     cluster.get(node, GROUP, PATIENCE, look).await.expect("it reads");
     cluster.running(node).expect("up").replica(GROUP).state().last_version().0
 }
@@ -234,7 +234,7 @@ fn write_without_any_replica_is_refused() {
         let begun = Instant::now();
         let error = cluster.propose(2, GROUP, change, None, PATIENCE).await;
         let error = error.expect_err("no replica is up");
-        assert_eq!(error.reason(), crate::error::Reason::NoLeader, "{error}");
+        assert_eq!(error.reason(), kvstore_core::error::Reason::NoLeader, "{error}");
         assert!(begun.elapsed() < PATIENCE, "the queue's retry timeout fires first");
         cluster.end().await;
     });

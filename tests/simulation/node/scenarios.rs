@@ -4,24 +4,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::command::Outcome;
+use kvstore_core::error::Reason;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::LogLimits;
+use kvstore_db::raft::Leadership;
+use kvstore_db::raft::message::{Envelope, Reply, Request};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, STALE_MAX, Shape};
+use kvstore_simulator::defaults::ELECTION_TIMEOUT;
+pub(super) use kvstore_simulator::defaults::{PATIENCE, shape, wait};
+use kvstore_simulator::network::Weather;
+use kvstore_simulator::run::simulate;
+use kvstore_storage::engine::StorageEngine;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::cluster::Capability;
-use crate::command::Outcome;
-use crate::db::node::LogLimits;
-use crate::error::Reason;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::Leadership;
-use crate::raft::message::{Envelope, Reply, Request};
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, STALE_MAX, Shape};
-use crate::sim::defaults::ELECTION_TIMEOUT;
-pub(super) use crate::sim::defaults::{PATIENCE, shape, wait};
-use crate::sim::network::Weather;
-use crate::sim::run::simulate;
-use crate::storage::StorageEngine;
 
 pub(super) const GROUP: GroupId = GroupId(0);
 

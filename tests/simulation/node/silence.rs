@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::defaults::ELECTION_TIMEOUT;
+use kvstore_simulator::network::NodeIndex;
 use tokio::time::{Instant, sleep};
 
 use super::failover::{term, voters, with_hints};
 use super::scenarios::{GROUP, PATIENCE, put, wait};
-use crate::injected_bugs::{self, Bug};
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::defaults::ELECTION_TIMEOUT;
-use crate::sim::network::NodeIndex;
 
 fn pause(cluster: &Cluster, node: NodeIndex) {
     cluster.running(node).expect("it is up").process.pause();

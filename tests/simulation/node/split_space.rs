@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, SplitPreference, SplitRequest};
+use kvstore_core::command::Change;
+use kvstore_core::types::Value;
+use kvstore_db::node::Node;
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::run::simulate;
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{PATIENCE, shape, wait};
-use crate::cluster::{ClusterState, SplitPreference, SplitRequest};
-use crate::command::Change;
-use crate::db::node::Node;
-use crate::raft::types::GroupId;
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::run::simulate;
-use crate::types::Value;
 
 const CHILDREN: u32 = 2;
 const SOURCE: GroupId = GroupId(CHILDREN);

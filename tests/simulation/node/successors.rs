@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::testing::set_apply_paused;
+use kvstore_db::raft::replica::{Replica, Step, TargetMembership};
+use kvstore_simulator::cluster::Cluster;
+use kvstore_simulator::run::simulate;
+use kvstore_simulator::seeds;
 use tokio::time::{Instant, sleep};
 
 use super::scenarios::{GROUP, led_by_first, put, shape, wait};
-use crate::db::node::testing::set_apply_paused;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::replica::{Replica, Step, TargetMembership};
-use crate::sim::cluster::Cluster;
-use crate::sim::run::simulate;
-use crate::sim::seeds;
 
 fn replica(cluster: &Cluster, node: usize) -> Arc<Replica> {
     cluster.running(node).expect("up").replica(GROUP)

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use kvstore_core::access::{ChangeRecord, UserChange};
+use kvstore_db::node::meta::CHANGE_TIMEOUTS;
+use kvstore_simulator::run::simulate;
 use tokio::time::Instant;
 
 use super::scenarios::{SEEDS, led_by_first, shape, wait};
-use crate::access::{ChangeRecord, UserChange};
-use crate::db::node::meta::CHANGE_TIMEOUTS;
-use crate::sim::run::simulate;
 
 /// Time within which every node must reject a revoked user.
 const REVOKED_WITHIN: Duration = Duration::from_millis(100);

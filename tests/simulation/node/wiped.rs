@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_simulator::access;
+use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::nemesis::Appetite;
+use kvstore_simulator::operators::renew;
+use kvstore_simulator::run::{Plan, run, simulate};
+use kvstore_storage::engine::StorageEngine;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
-use crate::sim::access;
-use crate::sim::cluster::{Cluster, Shape};
-use crate::sim::nemesis::Appetite;
-use crate::sim::operators::renew;
-use crate::sim::run::{Plan, run, simulate};
-use crate::storage::StorageEngine;
 
 /// Timeout for a wiped node to be declared absent and readmitted.
 const RENEWED_WITHIN: Duration = Duration::from_mins(1);

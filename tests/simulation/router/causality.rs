@@ -1,19 +1,19 @@
 //! Multi-key reads of one shard see one point in time, and end, while that shard always lags behind
 //! the commits of cross-shard transactions.
 
+use kvstore_core::cluster::KeyGroups;
+use kvstore_core::command::{
+    Commit, CommitDecision, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
+};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::seeds::sized_test;
+use kvstore_simulator::{PATIENCE, Shape, simulate};
+use kvstore_storage::engine::Direction;
 use tokio::time::sleep;
 
 use super::nodes::{Nodes, wide, within};
 use super::txn_scenarios::step;
 use super::*;
-use crate::cluster::KeyGroups;
-use crate::command::{
-    Commit, CommitDecision, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
-};
-use crate::injected_bugs::{self, Bug};
-use crate::sim::seeds::sized_test;
-use crate::sim::{PATIENCE, Shape, simulate};
-use crate::storage::Direction;
 
 const PRIMARY: ShardId = ShardId(0);
 const READS: usize = 8;

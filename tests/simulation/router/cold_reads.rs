@@ -4,12 +4,12 @@
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
+use kvstore_db::raft::stalling_disk::Disk;
+use kvstore_storage::engine::Direction;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::raft::stalling_disk::Disk;
-use crate::storage::Direction;
 
 /// Returns a router over one shard, whose LSM engine is on `disk` and has no block cache.
 pub(super) fn bench_on(disk: &Disk) -> Bench {

@@ -1,14 +1,14 @@
 //! Tests of corrupt replicas. A read falls back to an intact replica on another node, and reports
 //! corruption only if there is none.
 
+use kvstore_core::error::Kind;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::record::document_key;
+use kvstore_simulator::{NodeIndex, PATIENCE, simulate};
+use kvstore_storage::engine::{Direction, Durability, WriteBatch};
+
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::error::Kind;
-use crate::raft::types::GroupId;
-use crate::sim::{NodeIndex, PATIENCE, simulate};
-use crate::state_machine::record::document_key;
-use crate::storage::Durability;
-use crate::storage::{Direction, WriteBatch};
 
 const SHARD: ShardId = ShardId(1);
 

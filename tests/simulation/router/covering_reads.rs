@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use kvstore_simulator::{PATIENCE, Shape, simulate};
 
 use super::nodes::{Nodes, wide, within};
 use super::pages::Asked;
 use super::*;
-use crate::sim::{PATIENCE, Shape, simulate};
 
 /// With four nodes, any peer hosts all shards that a node lacks.
 async fn four_nodes() -> (Nodes, Vec<Key>) {

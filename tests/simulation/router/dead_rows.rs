@@ -1,15 +1,15 @@
 //! Tests that deleted rows count as work. Each read gets its own engine, because an engine remembers
 //! the dead ranges that it has scanned.
 
+use kvstore_core::cluster::{IndexCatalog, IndexDefinition};
+use kvstore_db::raft::stalling_disk::Disk;
+use kvstore_db::shard::{BuildState, ShardReader};
 use kvstore_json::{FieldTest, Pointer, Test};
+use kvstore_storage::engine::Direction;
 
 use super::cold_reads::bench_on;
 use super::selections::all_keys;
 use super::*;
-use crate::cluster::{IndexCatalog, IndexDefinition};
-use crate::raft::stalling_disk::Disk;
-use crate::shard::{BuildState, ShardReader};
-use crate::storage::Direction;
 
 const DEAD: u64 = 2_500;
 const LIMITS: PageLimits = PageLimits { items: 10, bytes: 1 << 20 };

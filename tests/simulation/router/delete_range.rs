@@ -1,11 +1,12 @@
 //! Range deletion tests: on one node with several shards, with node failures, and during a split.
 
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{PATIENCE, Shape, Weather, simulate, wait};
+use kvstore_storage::engine::Direction;
+
 use super::nodes::{Nodes, wide, within};
 use super::split::{join_fourth, three_and_a_fourth};
 use super::*;
-use crate::raft::types::GroupId;
-use crate::sim::{PATIENCE, Shape, Weather, simulate, wait};
-use crate::storage::Direction;
 
 const SEEDS: u64 = 6;
 

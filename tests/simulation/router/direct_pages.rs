@@ -1,12 +1,12 @@
 //! Compares the fast path of range reads with the general path, for typed and encoded items.
 
+use kvstore_core::command::{LeaseRef, LeaseUser, Operation, Update};
+use kvstore_net::proto::v1::{self, RangeResponse};
 use prost::Message as _;
 
 use super::harness::always;
 use super::pages::Asked;
 use super::*;
-use crate::command::{LeaseRef, LeaseUser, Operation, Update};
-use crate::proto::v1::{self, RangeResponse};
 
 /// Stores documents that use every field of an item, with lengths around the varint boundaries.
 async fn store_documents(bench: &Bench) {

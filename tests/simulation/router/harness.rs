@@ -11,6 +11,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use kvstore_core::command::{Operation, Txn};
+use kvstore_core::error::Kind;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::{Cluster, Shape, disturb, shape};
 use linz::{Action, Answer, History, Outcome as Seen, STATES_MAX, Verdict, check};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -20,10 +24,6 @@ use tokio::time::sleep;
 
 use super::nodes::{router_of, within};
 use super::*;
-use crate::command::{Operation, Txn};
-use crate::error::Kind;
-use crate::injected_bugs::{self, Bug};
-use crate::sim::{Cluster, Shape, disturb, shape};
 
 /// The number of keys that all clients share. Their operation histories are checked for
 /// linearizability.

@@ -1,18 +1,18 @@
 //! Tests the backfill, sweep and adoption of history policies on simulated clusters.
 
 use futures::future::{join, join_all};
+use kvstore_core::cluster::{ClusterState, HistoryLimits, HistoryPolicy};
+use kvstore_core::command::KeyHistoryCommand;
+use kvstore_db::raft::types::{GroupId, spawn};
+use kvstore_db::router::catalogs::maintain_catalogs;
+use kvstore_db::state_machine::key_history::rows::read_timeline;
+use kvstore_simulator::{Cluster, NodeIndex, PATIENCE, Shape, shape, simulate, wait};
 use tokio::time::sleep;
 
 use super::index_builds::store_ranked;
 use super::nodes::{Nodes, wide, within};
 use super::resharding_races::Race;
 use super::*;
-use crate::cluster::{ClusterState, HistoryLimits, HistoryPolicy};
-use crate::command::KeyHistoryCommand;
-use crate::db::router::catalogs::maintain_catalogs;
-use crate::raft::types::{GroupId, spawn};
-use crate::sim::{Cluster, NodeIndex, PATIENCE, Shape, shape, simulate, wait};
-use crate::state_machine::key_history::rows::read_timeline;
 
 /// The id of a cluster's first policy.
 const ID: u64 = 1;

@@ -1,18 +1,18 @@
 //! Tests that an index build resumes after an election, and pauses only for clients.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::cluster::IndexDefinition;
+use kvstore_core::operations::Rpc;
+use kvstore_core::telemetry::{self, Metrics};
+use kvstore_db::raft::types::{GroupId, spawn};
+use kvstore_db::router::catalogs::maintain_catalogs;
+use kvstore_db::router::selection::Order;
+use kvstore_db::state_machine::indexes::ShardIndex;
 use kvstore_json::Pointer;
+use kvstore_simulator::{NodeIndex, PATIENCE, Shape, shape, simulate, wait};
 
 use super::nodes::{Nodes, within};
 use super::selections::all_keys;
 use super::*;
-use crate::cluster::IndexDefinition;
-use crate::db::router::catalogs::maintain_catalogs;
-use crate::db::router::selection::Order;
-use crate::raft::types::{GroupId, spawn};
-use crate::sim::{NodeIndex, PATIENCE, Shape, shape, simulate, wait};
-use crate::state_machine::indexes::ShardIndex;
-use crate::telemetry::{self, Metrics};
 
 /// Enough for 20 backfill steps in a unit test.
 const DOCUMENTS: u64 = 60;

@@ -7,19 +7,19 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use kvstore_core::cluster::NodeName;
+use kvstore_db::router::remote::{
+    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, UnservedShard, decode_response,
+    encode_response,
+};
+use kvstore_db::shard::ReadDocument;
+use kvstore_net::peers::RequestHandler as _;
+use kvstore_simulator::{PATIENCE, simulate};
 use tokio::time::sleep;
 
 use super::nodes::{Nodes, wide, within};
 use super::pages::Asked;
 use super::*;
-use crate::cluster::NodeName;
-use crate::db::router::remote::{
-    KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, UnservedShard, decode_response,
-    encode_response,
-};
-use crate::peers::RequestHandler as _;
-use crate::shard::ReadDocument;
-use crate::sim::{PATIENCE, simulate};
 
 /// Documents per shard.
 const EACH: usize = 4;

@@ -1,16 +1,17 @@
 //! Operations within one key group need only the shard of that group.
 
+use kvstore_core::cluster::KeyGroups;
+use kvstore_core::command::{
+    Commit, ParticipantResults, Prepare, PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
+};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_simulator::{PATIENCE, Shape, simulate};
+use kvstore_storage::engine::Direction;
+
 use super::nodes::{Nodes, wide, within};
 use super::txn_scenarios::step;
 use super::*;
-use crate::cluster::KeyGroups;
-use crate::command::{
-    Commit, ParticipantResults, Prepare, PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
-};
-use crate::raft::types::GroupId;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{PATIENCE, Shape, simulate};
-use crate::storage::Direction;
 
 /// A cluster with a key group in [`SHARD`] whose keys all have the value `1`.
 struct Fixture {

@@ -1,7 +1,8 @@
 //! Tests of single-key and batch operations: shard routing, and the errors when some shards fail.
 
-use super::*;
 use std::task::Poll;
+
+use super::*;
 
 #[derive(serde::Deserialize)]
 struct Vector {
@@ -15,7 +16,7 @@ struct Vector {
 #[test]
 fn shard_of_gives_the_published_vectors() {
     let vectors: Vec<Vector> =
-        serde_json::from_str(include_str!("../../../data/shard_of.json")).expect("JSON");
+        serde_json::from_str(include_str!("../../data/shard_of.json")).expect("JSON");
     assert!(vectors.len() > 20);
     for Vector { key, xxh64, shards } in vectors {
         let hash = xxhash_rust::xxh64::xxh64(key.as_bytes(), 0);
@@ -56,7 +57,7 @@ async fn key_lives_in_its_shard_and_only_there() {
     let mut found = 0;
     for shard in bench.router.shards() {
         let reader = shard.reader(&shard.read_handle(Freshness::Stale).expect("it is here"));
-        let mut scan = reader.scan(KeyRange::ALL, storage::Direction::Forward).expect("scans");
+        let mut scan = reader.scan(KeyRange::ALL, engine::Direction::Forward).expect("scans");
         while let Some(document) = scan.next().expect("reads") {
             assert_eq!(shard_of(document.key, 5), shard.id());
             found += 1;

@@ -1,21 +1,21 @@
 //! Tests leases on simulated clusters: across shards, through outages, and during the split.
 
 use futures::future::{join, join_all};
+use kvstore_core::command::{
+    LeaseCommand, LeaseRef, LeaseUser, Operation, OperationError, Split, TxnOutcome, Update,
+};
+use kvstore_core::types::LeaseId;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::router::maintenance::maintain_leases;
+use kvstore_db::state_machine::copied_leases;
+use kvstore_simulator::{self as sim, GrayFault, PATIENCE, Shape, Weather, shape, simulate};
 use tokio::time::sleep;
 
 use super::harness::always;
 use super::nodes::within;
 use super::split::{Play, join_fourth};
 use super::*;
-use crate::command::{
-    LeaseCommand, LeaseRef, LeaseUser, Operation, OperationError, Split, TxnOutcome, Update,
-};
-use crate::db::router::maintenance::maintain_leases;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::{self, GrayFault, PATIENCE, Shape, Weather, shape, simulate};
-use crate::state_machine::copied_leases;
-use crate::types::LeaseId;
 
 const KEYS: usize = 12;
 

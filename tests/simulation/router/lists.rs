@@ -6,6 +6,10 @@
 
 use std::sync::atomic::Ordering;
 
+use kvstore_core::command::{Condition, OperationResult, Predicate, TxnOutcome};
+use kvstore_core::error::Kind;
+use kvstore_db::injected_bugs::Bug;
+use kvstore_simulator::simulate;
 use linz::lists::{Lists, Read};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -15,10 +19,6 @@ use tokio::time::sleep;
 use super::harness::{self, always, choices, get, is_caught, limit, put_text, random_shape, seeds};
 use super::nodes::within;
 use super::*;
-use crate::command::{Condition, OperationResult, Predicate, TxnOutcome};
-use crate::error::Kind;
-use crate::injected_bugs::Bug;
-use crate::sim::simulate;
 
 /// The number of lists that the workload uses at a time.
 const LISTS: u64 = 8;

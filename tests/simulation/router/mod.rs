@@ -78,20 +78,19 @@ mod watch_switches;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::key_hash;
+use kvstore_core::command::{Change, Command, Outcome, TtlSeconds};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, RequestId, ShardId, Value, Version};
+use kvstore_db::node::testing::{DEADLINE, Files, TestReplica};
+use kvstore_db::router::*;
+use kvstore_db::shard::Shard;
+use kvstore_storage::engine;
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::util::time::{Clock, ManualClock, Timestamp};
+use kvstore_storage::wal::Level;
 use tokio::time::Instant;
-
-use crate::cluster::key_hash;
-use crate::command::{Change, Command, Outcome, TtlSeconds};
-use crate::db::node::testing::{DEADLINE, Files, TestReplica};
-use crate::db::router::*;
-use crate::error::{Error, Reason, Result};
-use crate::shard::Shard;
-use crate::storage;
-use crate::storage::KeyRange;
-use crate::storage::memory::MemoryEnvironment;
-use crate::types::{Key, RequestId, ShardId, Value, Version};
-use crate::util::time::{Clock, ManualClock, Timestamp};
-use crate::wal::Level;
 
 const NOON: Timestamp = Timestamp::from_millis(1_000_000_000);
 

@@ -1,19 +1,19 @@
 //! A fixture for multi-node tests: a simulated cluster with a router on each node. It
 //! records the read requests between nodes, and lets a test alter or delay the responses.
 //!
-//! Everything runs on a virtual clock, in [`simulate`](crate::sim::simulate).
+//! Everything runs on a virtual clock, in [`simulate`](kvstore_simulator::simulate).
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::NodeName;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::router::remote::{ReadRequest, ReadResponse, RemoteRead, decode_response};
+use kvstore_net::peers::RequestHandler;
+use kvstore_simulator::{Cluster, NodeIndex, PATIENCE, Shape, shape, wait};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::*;
-use crate::cluster::NodeName;
-use crate::db::router::remote::{ReadRequest, ReadResponse, RemoteRead, decode_response};
-use crate::peers::RequestHandler;
-use crate::raft::types::GroupId;
-use crate::sim::{Cluster, NodeIndex, PATIENCE, Shape, shape, wait};
 
 /// A read request that a node received.
 #[derive(Debug, Clone)]
@@ -235,8 +235,8 @@ impl Nodes {
 
 /// Builds a router over the routes of `node`. `slices` is the number of regular shards. An extra
 /// route, if any, belongs to the shard that owns all keys before a split.
-pub(super) fn router_of(node: &crate::db::node::Node, slices: u32) -> Router {
-    let shard = |route: &Arc<crate::db::node::ShardRoute>| {
+pub(super) fn router_of(node: &kvstore_db::node::Node, slices: u32) -> Router {
+    let shard = |route: &Arc<kvstore_db::node::ShardRoute>| {
         Shard::new(ShardId(route.id().0), Arc::clone(route))
     };
     Router::with_slices(node.routes().iter().map(shard).collect(), slices)

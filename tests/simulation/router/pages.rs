@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use kvstore_storage::engine::Direction;
+use kvstore_storage::engine::testing::property;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use tokio::runtime::{Builder, Runtime};
 
 use super::*;
-use crate::storage::Direction;
-use crate::storage::testing::property;
 
 const WIDE: PageLimits = PageLimits { items: usize::MAX, bytes: usize::MAX };
 
@@ -225,7 +225,7 @@ fn damaged_token_is_refused() {
     {
         assert!(query.clone().resume(&foreign).is_err());
     }
-    let longest = "k".repeat(crate::types::KEY_BYTES_MAX);
+    let longest = "k".repeat(kvstore_core::types::KEY_BYTES_MAX);
     assert!(query.clone().resume(&query.token(longest.as_bytes())).is_ok());
     assert!(query.clone().resume(&query.token(format!("{longest}k").as_bytes())).is_err());
     assert!(query.clone().resume(&query.token(b"")).is_err());

@@ -1,12 +1,12 @@
 //! Clients write so rarely that Raft groups quiesce in between, while nodes crash, join and leave.
 
+use kvstore_simulator::{self as sim, simulate};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::harness::{Play, choices, random_shape, seeds};
 use super::*;
-use crate::sim::{self, simulate};
 
 #[test]
 #[ignore = "long"]

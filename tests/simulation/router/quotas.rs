@@ -1,18 +1,18 @@
 //! Tests how soon quotas stop and resume writes across shards, on the virtual clock.
 
+use kvstore_core::cluster::{ClusterState, KeyPattern, KeyScope};
+use kvstore_db::node::TenantCounts;
+use kvstore_db::raft::types::{GroupId, spawn};
+use kvstore_db::router::maintenance::{maintain_catalogs, maintain_change_logs};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_db::state_machine::quotas::rows::read_tenant;
+use kvstore_simulator::{Cluster, NodeIndex, PATIENCE, simulate, wait};
 use tokio::time::sleep;
 
 use super::harness::seeds;
 use super::nodes::{Nodes, wide, within};
 use super::resharding_races::Race;
 use super::*;
-use crate::cluster::{ClusterState, KeyPattern, KeyScope};
-use crate::db::node::TenantCounts;
-use crate::db::router::maintenance::{maintain_catalogs, maintain_change_logs};
-use crate::raft::types::{GroupId, spawn};
-use crate::shard::ChangeLogLimits;
-use crate::sim::{Cluster, NodeIndex, PATIENCE, simulate, wait};
-use crate::state_machine::quotas::rows::read_tenant;
 
 /// The bounds that `docs/quotas.md` states.
 const LAG_MAX: Duration = Duration::from_secs(1);

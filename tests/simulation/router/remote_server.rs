@@ -2,13 +2,13 @@
 //! that it cannot decode.
 
 use bytes::Bytes;
-
-use super::*;
-use crate::cluster::NodeName;
-use crate::db::router::remote::{
+use kvstore_core::cluster::NodeName;
+use kvstore_db::router::remote::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, decode_response,
 };
-use crate::peers::RequestHandler as _;
+use kvstore_net::peers::RequestHandler as _;
+
+use super::*;
 
 const MEBIBYTE: usize = 1 << 20;
 

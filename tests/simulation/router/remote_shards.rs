@@ -1,11 +1,12 @@
 //! Tests of reads on nodes without a replica of the shard: which nodes they try, in what order,
 //! with what timeouts, and the error if no node serves the shard.
 
+use kvstore_core::error::Kind;
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{NodeIndex, PATIENCE, Shape, Weather, simulate, wait};
+
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::error::Kind;
-use crate::raft::types::GroupId;
-use crate::sim::{NodeIndex, PATIENCE, Shape, Weather, simulate, wait};
 
 const SEEDS: u64 = 2;
 

@@ -6,22 +6,22 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::{join, join_all};
+use kvstore_core::cluster::ShardLayout;
+use kvstore_core::command::{
+    Condition, LeaseRef, LeaseUser, Operation, Predicate, Reshard, Split, TxnOutcome, Update,
+};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::router::maintenance::{maintain_change_logs, maintain_leases};
+use kvstore_db::router::typed_read::Read;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_simulator::{PATIENCE, Shape, Weather, shape, simulate, wait};
+use kvstore_storage::engine::Direction;
 use tokio::time::{sleep, timeout};
 
 use super::harness::{always, seeds};
 use super::nodes::within;
 use super::split::Play;
 use super::*;
-use crate::cluster::ShardLayout;
-use crate::command::{
-    Condition, LeaseRef, LeaseUser, Operation, Predicate, Reshard, Split, TxnOutcome, Update,
-};
-use crate::db::router::maintenance::{maintain_change_logs, maintain_leases};
-use crate::db::router::typed_read::Read;
-use crate::raft::types::GroupId;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{PATIENCE, Shape, Weather, shape, simulate, wait};
-use crate::storage::Direction;
 
 const FRESH: Freshness = Freshness::Linearizable;
 const ALL: PageLimits = PageLimits { items: 1_000, bytes: 1 << 20 };

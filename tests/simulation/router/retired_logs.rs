@@ -5,19 +5,19 @@ use std::panic::catch_unwind;
 use std::path::Path;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{ClusterState, ShardLayout};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::Node;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::router::maintenance::maintain_change_logs;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_db::state_machine::read_changes;
+use kvstore_simulator::{Cluster, NodeIndex, PATIENCE, Shape, renew, shape, simulate, wait};
+use kvstore_storage::util::fs::FileSystem as _;
 use tokio::time::sleep;
 
 use super::nodes::{router_of, within};
 use super::*;
-use crate::cluster::{ClusterState, ShardLayout};
-use crate::db::node::Node;
-use crate::db::router::maintenance::maintain_change_logs;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{Cluster, NodeIndex, PATIENCE, Shape, renew, shape, simulate, wait};
-use crate::state_machine::read_changes;
-use crate::util::fs::FileSystem as _;
 
 const HISTORY_TIME: Duration = Duration::from_secs(100);
 

@@ -7,6 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::{ClusterState, NodeLifecycle, NodeName, TransitionError};
+use kvstore_core::error::Kind;
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{NodeIndex, PATIENCE, Shape, shape, simulate};
+use kvstore_storage::engine::testing::property;
 use proptest::prelude::*;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -16,11 +21,6 @@ use tokio::time::sleep;
 use super::nodes::{Nodes, within};
 use super::pages::Asked;
 use super::*;
-use crate::cluster::{ClusterState, NodeLifecycle, NodeName, TransitionError};
-use crate::error::Kind;
-use crate::raft::types::GroupId;
-use crate::sim::{NodeIndex, PATIENCE, Shape, shape, simulate};
-use crate::storage::testing::property;
 
 /// Number of range queries in one run.
 const LISTINGS: usize = 12;

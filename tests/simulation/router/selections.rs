@@ -3,7 +3,14 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_db::router::merge::scan_order;
+use kvstore_db::router::remote::{ReadRequest, ReadResponse, ReadResult};
+use kvstore_db::router::shard_map::ShardMap;
+use kvstore_db::router::validate_response::validate_response;
 use kvstore_json::{FieldTest, Pointer, Test};
+use kvstore_simulator::seeds::sized_test;
+use kvstore_simulator::{PATIENCE, simulate};
+use kvstore_storage::engine::Direction;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -11,13 +18,6 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::harness::seeds;
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::db::router::merge::scan_order;
-use crate::db::router::remote::{ReadRequest, ReadResponse, ReadResult};
-use crate::db::router::shard_map::ShardMap;
-use crate::db::router::validate_response::validate_response;
-use crate::sim::seeds::sized_test;
-use crate::sim::{PATIENCE, simulate};
-use crate::storage::Direction;
 
 const ONE_PAGE: PageLimits = PageLimits { items: 100, bytes: 1 << 20 };
 

@@ -2,15 +2,15 @@
 //! and sizes are real, and each test sets the CPU load.
 
 use futures::future::join_all;
+use kvstore_core::cluster::{ClusterState, KeyGroups, ShardLayout, SplitRequest};
+use kvstore_db::node::{AdaptivePolicy, Node, SplitPolicy};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{Cluster, NodeIndex, PATIENCE, Shape, shape, simulate, wait};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::nodes::{router_of, within};
 use super::*;
-use crate::cluster::{ClusterState, KeyGroups, ShardLayout, SplitRequest};
-use crate::db::node::{AdaptivePolicy, Node, SplitPolicy};
-use crate::raft::types::GroupId;
-use crate::sim::{Cluster, NodeIndex, PATIENCE, Shape, shape, simulate, wait};
 
 const CONFIGURED: u32 = 8;
 const GRACE_PERIOD: Duration = Duration::from_secs(2);

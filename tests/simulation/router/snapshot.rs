@@ -1,12 +1,13 @@
 //! Snapshot reads on a single node.
 
-use super::pages::Asked;
-use super::*;
-use crate::command::{
+use kvstore_core::command::{
     Commit, CommitDecision, Operation, ParticipantResults, Prepare, Txn, TxnId, TxnStep,
     TxnStepResult,
 };
-use crate::storage::Direction;
+use kvstore_storage::engine::Direction;
+
+use super::pages::Asked;
+use super::*;
 
 const SHARDS: u32 = 3;
 

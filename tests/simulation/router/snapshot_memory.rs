@@ -1,9 +1,10 @@
 //! Tests the limit on the flushed memtables that snapshots keep in memory.
 
+use kvstore_simulator::{PATIENCE, Shape, shape, simulate};
+
 use super::nodes::{Nodes, within};
 use super::pages::Asked;
 use super::*;
-use crate::sim::{PATIENCE, Shape, shape, simulate};
 
 const VALUE_BYTES: usize = 300 << 10;
 

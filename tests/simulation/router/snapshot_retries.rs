@@ -1,12 +1,12 @@
 //! A snapshot of one shard whose first request for a view arrives after the retry has succeeded.
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::{PATIENCE, Shape, simulate};
 use tokio::time::sleep;
 
 use super::nodes::{Nodes, wide, within};
 use super::pages::Asked;
 use super::*;
-use crate::injected_bugs::{self, Bug};
-use crate::sim::{PATIENCE, Shape, simulate};
 
 /// Returns the number of keys in the snapshot, as read through the node that got the late request.
 async fn keys_after_a_late_request() -> usize {

@@ -10,6 +10,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use kvstore_core::command::Split;
+use kvstore_core::error::Kind;
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{PATIENCE, Shape, newcomer, shape, simulate, wait};
+use kvstore_storage::engine::Direction;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -18,12 +24,6 @@ use tokio::time::sleep;
 use super::harness::{self, choices, limit, seeds};
 use super::nodes::within;
 use super::*;
-use crate::command::Split;
-use crate::error::Kind;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::sim::{PATIENCE, Shape, newcomer, shape, simulate, wait};
-use crate::storage::Direction;
 
 /// Default number of seeds.
 const SEEDS: u64 = 4;

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use futures::future::{join, join_all, ready};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::{PATIENCE, Weather, simulate, wait};
 use tokio::time::sleep;
 
 use super::nodes::within;
 use super::split::{Play, join_fourth, three_and_a_fourth};
 use super::*;
-use crate::injected_bugs::{self, Bug};
-use crate::sim::{PATIENCE, Weather, simulate, wait};
 
 /// A cluster of three that splits its shard once a fourth node joins.
 struct Race(Arc<Play>);
@@ -143,7 +143,8 @@ fn retried_batch_returns_its_first_result() {
             }
         }
         assert_eq!(race.values(0, "k").await, ["2".to_owned()].into());
-        let other = keys("k").into_iter().map(|key| crate::command::Operation::Delete { key });
+        let other =
+            keys("k").into_iter().map(|key| kvstore_core::command::Operation::Delete { key });
         let other = harness::always(other.collect());
         let reused = race.router(2).txn(other, RequestId::new("first"), within(PATIENCE));
         let reused = reused.expect("proposed").await.expect_err("the id belongs to the batch");

@@ -1,9 +1,10 @@
 //! Tests that a call receives its write's per-stage timings, whether the leader is local or remote.
 
+use kvstore_core::telemetry::stages;
+use kvstore_simulator::simulate;
+
 use super::nodes::{Nodes, wide};
 use super::*;
-use crate::sim::simulate;
-use crate::telemetry::stages;
 
 const SHARD: ShardId = ShardId(1);
 

@@ -1,9 +1,10 @@
 //! Tests of key counts on five nodes: when they are exact, and when they are marked as estimates.
 
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::simulate;
+
 use super::nodes::{Nodes, wide};
 use super::*;
-use crate::raft::types::GroupId;
-use crate::sim::simulate;
 
 #[test]
 fn every_node_counts_all_acknowledged_writes() {

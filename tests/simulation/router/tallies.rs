@@ -1,12 +1,12 @@
 //! Tests that a count from an index sends numbers between nodes, and no keys.
 
 use kvstore_json::{FieldTest, Pointer, Test};
+use kvstore_simulator::{PATIENCE, simulate, wait};
+use kvstore_storage::engine::Direction;
 
 use super::index_builds::{start_build, store_ranked};
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::sim::{PATIENCE, simulate, wait};
-use crate::storage::Direction;
 
 pub(super) fn is_indexed(router: &Router) -> bool {
     let mut handles = router.shards().iter().filter_map(|it| it.read_handle(Freshness::Stale));

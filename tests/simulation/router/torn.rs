@@ -1,10 +1,11 @@
 //! Tests of multi-node batches that partially fail. The error lists the keys with an unknown
 //! outcome and the keys that were not stored. All other keys are stored.
 
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{NodeIndex, PATIENCE, Weather, simulate, wait};
+
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::raft::types::GroupId;
-use crate::sim::{NodeIndex, PATIENCE, Weather, simulate, wait};
 
 const SEEDS: u64 = 3;
 

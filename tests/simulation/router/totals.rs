@@ -2,14 +2,14 @@
 //! pages.
 
 use kvstore_json::{Field, FieldTest, Test};
+use kvstore_simulator::{PATIENCE, simulate, wait};
+use kvstore_storage::engine::Direction;
 
 use super::index_builds::start_build;
 use super::nodes::{Nodes, wide, within};
 use super::resharding_races::Race;
 use super::tallies::is_indexed;
 use super::*;
-use crate::sim::{PATIENCE, simulate, wait};
-use crate::storage::Direction;
 
 /// The value, the count and the sum of each group of the ranks below 80.
 const EXPECTED: &str = "0: 40 1560, 1: 40 1600";
@@ -112,7 +112,7 @@ fn aggregation_on_five_nodes_resumes_anywhere_after_an_index_build() {
 #[test]
 fn node_without_a_replica_of_the_only_shard_receives_totals() {
     simulate(1, async || {
-        let nodes = Nodes::start(crate::sim::Shape { groups: 1, ..wide() }, 1).await;
+        let nodes = Nodes::start(kvstore_simulator::Shape { groups: 1, ..wide() }, 1).await;
         nodes.store(0, documents()).await;
         let shard = nodes.shards().next().expect("one shard");
         let router = nodes.router(nodes.node_without_replica(shard));

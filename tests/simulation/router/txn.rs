@@ -1,13 +1,13 @@
 //! Cross-shard transactions on a single node.
 
 use futures::future::join_all;
-
-use super::*;
-use crate::command::{
+use kvstore_core::command::{
     Commit, Condition, FoundValue, Operation, OperationError, OperationResult, ParticipantResults,
     Predicate, Prepare, QuotaCommand, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
-use crate::state_machine::quotas::testing::catalog;
+use kvstore_db::state_machine::quotas::testing::catalog;
+
+use super::*;
 
 const SHARDS: u32 = 3;
 

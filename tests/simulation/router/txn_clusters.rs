@@ -16,6 +16,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kvstore_core::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome};
+use kvstore_core::error::Kind;
+use kvstore_db::injected_bugs::Bug;
+use kvstore_db::raft::state::state_hash;
+use kvstore_simulator::{PATIENCE, simulate};
+use kvstore_storage::engine::Direction;
 use linz::{Action, Answer, Outcome as Seen};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -24,12 +30,6 @@ use tokio::time::sleep;
 use super::harness::{self, SHARED, always, choices, get, limit, put_text, random_shape, seeds};
 use super::nodes::within;
 use super::*;
-use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome};
-use crate::error::Kind;
-use crate::injected_bugs::Bug;
-use crate::raft::state::state_hash;
-use crate::sim::{PATIENCE, simulate};
-use crate::storage::Direction;
 
 /// Default number of seeds.
 const SEEDS: u64 = 6;

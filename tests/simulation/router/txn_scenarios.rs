@@ -5,24 +5,24 @@
 //! they must detect.
 
 use futures::future::join_all;
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
+use kvstore_core::command::{
+    Commit, CommitDecision, Condition, Operation, ParticipantResults, Predicate, Prepare,
+    PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
+};
+use kvstore_db::budget::{Budget, ClientId};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::shard::key_history::query::{
+    VersionFilter, VersionQuery, VersionScope, VersionTask, VersionedKey,
+};
 use kvstore_json::{FieldTest, Pointer, Test};
+use kvstore_simulator::{PATIENCE, Shape, Weather, simulate};
 use tokio::time::{sleep, timeout};
 
 use super::harness::{always, put_text};
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::budget::{Budget, ClientId};
-use crate::cluster::{HistoryCatalog, HistoryPolicy};
-use crate::command::{
-    Commit, CommitDecision, Condition, Operation, ParticipantResults, Predicate, Prepare,
-    PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
-};
-use crate::injected_bugs::{self, Bug};
-use crate::raft::types::GroupId;
-use crate::shard::key_history::query::{
-    VersionFilter, VersionQuery, VersionScope, VersionTask, VersionedKey,
-};
-use crate::sim::{PATIENCE, Shape, Weather, simulate};
 
 const ID: TxnId = TxnId(1);
 const HOME: ShardId = ShardId(0);
@@ -315,7 +315,7 @@ fn batch_that_expired_during_downtime_is_not_readable_from_version_4() {
 
             let router = nodes.router(0);
             let snapshot = router.snapshot(within(PATIENCE)).await.expect("it is taken");
-            let query = Query::new("", "", elsewhere.as_str(), storage::Direction::Forward, false);
+            let query = Query::new("", "", elsewhere.as_str(), engine::Direction::Forward, false);
             let query = query.expect("a range").within(snapshot.id);
             let limits = PageLimits { items: 10, bytes: 1_000 };
             let page =
@@ -342,7 +342,7 @@ fn reads_show_the_ttl_of_a_locked_key() {
             for level in [Freshness::Linearizable, Freshness::Stale] {
                 let deadline = within(PATIENCE);
                 let query =
-                    Query::new("", "", "", storage::Direction::Forward, false).expect("a range");
+                    Query::new("", "", "", engine::Direction::Forward, false).expect("a range");
                 let limits = PageLimits { items: 10, bytes: 1_000 };
                 let page =
                     router.read_page(query, limits, level, deadline).await.expect("it reads");
@@ -401,8 +401,7 @@ fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
             .await;
         sleep(Duration::from_secs(2)).await;
         let snapshot = scenario.router.snapshot(within(PATIENCE)).await.expect("it is taken");
-        let query =
-            Query::new("", "", "lease", storage::Direction::Forward, true).expect("a range");
+        let query = Query::new("", "", "lease", engine::Direction::Forward, true).expect("a range");
         let (query, limits) = (query.within(snapshot.id), PageLimits { items: 10, bytes: 1_000 });
         let page =
             scenario.router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE));
@@ -432,7 +431,7 @@ fn snapshot_is_causally_consistent() {
             scenario.router.snapshot(within(PATIENCE)).await.expect("taken")
         };
         let ((), snapshot) = futures::future::join(Box::pin(writes), Box::pin(taken)).await;
-        let all = Query::new("", "", "", storage::Direction::Forward, false).expect("all keys");
+        let all = Query::new("", "", "", engine::Direction::Forward, false).expect("all keys");
         let (query, limits) = (all.within(snapshot.id), PageLimits { items: 2, bytes: 1 << 10 });
         let page = scenario
             .router

@@ -5,12 +5,13 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Context;
 
+use kvstore_db::node::testing::set_apply_paused;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_db::state_machine::{Event, EventKind};
+use kvstore_simulator::{PATIENCE, simulate};
+
 use super::nodes::{Nodes, wide, within};
 use super::*;
-use crate::db::node::testing::set_apply_paused;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{PATIENCE, simulate};
-use crate::state_machine::{Event, EventKind};
 
 const LIMITS: ChangeLogLimits = ChangeLogLimits { time: Duration::from_mins(10), bytes: 2_000 };
 
@@ -232,7 +233,7 @@ fn watcher_on_a_partitioned_node_gets_an_error() {
                 next_message(&mut watcher, router, None),
             );
             let error = told.await.expect("before the next token").expect_err("it may be behind");
-            assert_eq!(error.kind(), crate::error::Kind::Unavailable, "{error}");
+            assert_eq!(error.kind(), kvstore_core::error::Kind::Unavailable, "{error}");
             nodes.cluster.network.heal();
             tokio::time::sleep(Duration::from_secs(15)).await;
             nodes.store(node, vec![(key.clone(), json("1"))]).await;
@@ -259,7 +260,7 @@ fn catching_up_from_a_lagging_replica_skips_no_change() {
         tokio::time::sleep(Duration::from_secs(1)).await;
 
         let cluster = &nodes.cluster;
-        let group = crate::raft::types::GroupId(0);
+        let group = kvstore_db::raft::types::GroupId(0);
         let leader = nodes.leader(ShardId(0));
         let follower = cluster.holders(group).into_iter().find(|node| *node != leader);
         let follower = follower.expect("the shard has followers");

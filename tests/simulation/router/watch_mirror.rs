@@ -9,6 +9,10 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::command::{ChangeLogUpdate, Operation};
+use kvstore_db::injected_bugs::Bug;
+use kvstore_db::state_machine::EventKind;
+use kvstore_simulator::{PATIENCE, simulate};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
@@ -16,10 +20,6 @@ use tokio::time::sleep;
 use super::harness::{self, always, choices, is_caught, limit, random_shape, seeds};
 use super::nodes::within;
 use super::*;
-use crate::command::{ChangeLogUpdate, Operation};
-use crate::injected_bugs::Bug;
-use crate::sim::{PATIENCE, simulate};
-use crate::state_machine::EventKind;
 
 type Play = harness::Play<()>;
 type Counts = BTreeMap<Key, u64>;

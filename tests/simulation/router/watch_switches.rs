@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use futures::future::{join, join_all};
+use kvstore_core::cluster::{KeyGroups, ShardLayout};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::{PATIENCE, wait};
 use tokio::time::sleep;
 
 use super::nodes::within;
 use super::resharding_races::{Race, keys};
 use super::*;
-use crate::cluster::{KeyGroups, ShardLayout};
-use crate::injected_bugs::{self, Bug};
-use crate::sim::{PATIENCE, wait};
 
 /// What a watcher has received.
 #[derive(Default)]

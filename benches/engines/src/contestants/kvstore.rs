@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kvstore::storage::lsm::{LsmEnvironment, LsmOptions};
-use kvstore::storage::{
+use kvstore::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore::engine::{
     Direction, Durability, Environment, KeyRange, Scan, StorageEngine, WriteBatch,
 };
 use kvstore::util::fs::RealFileSystem;

@@ -2,7 +2,7 @@
 //!
 //! tonic's framing, compression and error handling are generic over the message types, and would be
 //! compiled again for each of over a hundred RPCs. With boxed messages, all RPCs share one copy.
-//! `kvstore-internal-net` includes this file too, so that it needs no public API.
+//! `kvstore-net` includes this file too, so that it needs no public API.
 
 use std::any::Any;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{ClusterState, TransitionError};
-use crate::raft::types::{GroupId, NodeName, ReplicaId};
+use kvstore_core::cluster::{ClusterState, TransitionError};
+use kvstore_db::raft::types::{GroupId, NodeName, ReplicaId};
 
 /// What this node has observed of the voters.
 pub(super) struct Availability {

@@ -1,13 +1,13 @@
 //! Converts the cluster-wide settings between the API and the cluster state.
 
-use prost::Message as _;
-
-use crate::admin::preconditions::revision_of;
-use crate::cluster::{ClusterState, RetentionPolicy, TransitionError, Zone};
-use crate::proto::admin::{
+use kvstore_core::cluster::{ClusterState, RetentionPolicy, TransitionError, Zone};
+use kvstore_net::proto::admin::{
     BackupSchedule, ClusterSettings, ContinuousBackup, GetClusterSettingsResponse, LeaderZones,
     UpdateClusterSettingsRequest,
 };
+use prost::Message as _;
+
+use crate::admin::preconditions::revision_of;
 
 /// Applies the settings that are set in `change`, and returns the resulting settings.
 pub(super) fn update(

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClusterAdmin as _, Member, SPLITTING};
-use crate::cluster::{
+use kvstore_core::cluster::{
     ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard, check_zone_diversity,
 };
-use crate::proto::admin::{self, ListNodesResponse, ShardChange};
-use crate::proto::v1::{GetRingResponse, KeyGroups, RingNode, RingShard};
-use crate::raft::Status;
-use crate::types::ShardId;
+use kvstore_core::types::ShardId;
+use kvstore_db::raft::Status;
+use kvstore_net::proto::admin::{self, ListNodesResponse, ShardChange};
+use kvstore_net::proto::v1::{GetRingResponse, KeyGroups, RingNode, RingShard};
+
+use super::{ClusterAdmin as _, Member, SPLITTING};
 
 impl Member {
     /// Returns the node that should lead a shard: the first planned voter that is neither cordoned
@@ -193,7 +194,7 @@ impl Member {
     pub(super) fn list_shards(&self) -> Vec<admin::Shard> {
         let Ok(state) = self.state() else { return Vec::new() };
         let seen = self.replica_statuses();
-        let names = |replicas: &crate::cluster::Replicas| -> Vec<String> {
+        let names = |replicas: &kvstore_core::cluster::Replicas| -> Vec<String> {
             let mut names: Vec<_> = replicas.values().map(|node| node.0.clone()).collect();
             names.sort_unstable();
             // A node that rejoined after losing its data may be listed twice: for its retired
@@ -272,8 +273,9 @@ fn being_split() -> ShardChange {
 mod tests {
     use std::time::Duration;
 
+    use kvstore_net::peers::TransferStatus;
+
     use super::*;
-    use kvstore_internal_peers::TransferStatus;
 
     /// Describes the addition of replica 7 while it is `lag` entries behind a log of 200 entries.
     fn change_with(lag: Option<u64>, copied: Option<TransferStatus>) -> ShardChange {

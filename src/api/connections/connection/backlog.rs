@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::{ClientConnection, InFlight};
+use crate::{ClientConnection, InFlight};
 
 /// How often a connection is checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);

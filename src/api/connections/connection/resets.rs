@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn mutated_frames_are_parsed_consistently() {
-        let targets: &[(&str, crate::api::fuzzing::Target)] = &[("http2_frames", http2_frames)];
+        let targets: &[(&str, crate::fuzzing::Target)] = &[("http2_frames", http2_frames)];
         run_seeds(targets);
         run_mutations(targets);
     }

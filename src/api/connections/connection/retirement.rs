@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::access::Connection;
+use kvstore_net::tls::drain_lead;
+use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::Connection;
-use crate::api::CertificateExpiry;
-use crate::net::tls::drain_lead;
-use crate::util::time::{Clock as _, SystemClock, Timestamp};
+use crate::CertificateExpiry;
 
 /// Streams end this long before the expiry, so that they may still send their final position.
 const STREAM_LEAD: Duration = Duration::from_secs(1);

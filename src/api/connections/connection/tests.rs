@@ -54,9 +54,9 @@ impl Client {
                 is_guarded: false,
                 channel: None,
                 certificate: None,
-                last_token: crate::access::LastToken::default(),
+                last_token: kvstore_core::access::LastToken::default(),
             };
-            let client = ClientConnection::new(crate::budget::ClientId::IN_PROCESS, None);
+            let client = ClientConnection::new(kvstore_db::budget::ClientId::IN_PROCESS, None);
             let backlog = Backlog::new(client, Arc::default());
             let end =
                 serve(other, Some(Arc::new(caller)), backlog, service, &protocol, &stopped).await;

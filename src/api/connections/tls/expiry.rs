@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::net::tls::CertificateInfo;
-use crate::util::time::Timestamp;
+use kvstore_net::tls::CertificateInfo;
+use kvstore_storage::util::time::Timestamp;
 
 const DAY: Duration = Duration::from_hours(24);
 

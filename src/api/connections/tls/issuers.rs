@@ -1,8 +1,9 @@
 //! Reports problems with the CAs, revocation lists and secrets in the security directory.
 
+use kvstore_core::telemetry::alarms::AlarmSignals;
+use kvstore_net::tls::{CA, ClusterSecrets, SECRET, Trust};
+
 use super::Tls;
-use crate::net::tls::{CA, ClusterSecrets, SECRET, Trust};
-use crate::telemetry::alarms::AlarmSignals;
 
 impl Tls {
     /// Adds the state of the security directory to `signals`.

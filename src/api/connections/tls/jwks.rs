@@ -17,15 +17,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode, Uri, header};
+use kvstore_core::access::{Access, Issuer, IssuerKeys};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::Endpoint;
+use kvstore_net::tls::{ISSUER_TOKEN, NodeSecurity};
 use prometheus::IntGauge;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::access::{Access, Issuer, IssuerKeys};
-use crate::http_client::{self, HttpConnection};
-use crate::net::Endpoint;
-use crate::net::tls::{ISSUER_TOKEN, NodeSecurity};
-use crate::tasks::spawn_blocking;
+use crate::connections::http_client::{self, HttpConnection};
 
 /// How often the keys are fetched. This bounds how long a key that the issuer removed stays valid.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(5);

@@ -1,9 +1,10 @@
 //! Selects the source of the JWT issuer's public keys, and loads them from `jwks.json`.
 
+use kvstore_config::{Config, Jwt};
+use kvstore_core::access::{Access, Issuer, IssuerKeys};
+use kvstore_net::tls::{ISSUER_KEYS, NodeFiles, without_byte_order_marks};
+
 use super::jwks::JwksUrl;
-use crate::access::{Access, Issuer, IssuerKeys};
-use crate::config::{Config, Jwt};
-use crate::net::tls::{ISSUER_KEYS, NodeFiles, without_byte_order_marks};
 
 /// Where the JWT issuer's public keys come from.
 #[derive(Clone)]

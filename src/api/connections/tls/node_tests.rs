@@ -5,6 +5,14 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
+use kvstore_db::budget::{Budget, ClientId};
+use kvstore_net::peers::transport::{Failure, Lane, Receiver, Transport as _};
+use kvstore_net::peers::{LocalPeer, PeerIdentity, PeerService, PeerTransport, Secret};
+use kvstore_net::proto::raft::raft_service_client::RaftServiceClient;
+use kvstore_net::tls::{Authority, CallerSecurity, Subject, TOKEN, connect_secured, provider};
+use kvstore_net::{Endpoint, KeepAlive, connect, open_over};
+use kvstore_storage::util::fs::RealFileSystem;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion, version};
@@ -18,19 +26,11 @@ use uuid::Uuid;
 
 use super::tests::{config, fill, long_ago, node, now, open};
 use super::*;
-use crate::api::InFlight;
-use crate::budget::{Budget, ClientId};
-use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
-use crate::connection::Protocol;
-use crate::listen::{Listener, Shared};
-use crate::net::tls::{Authority, CallerSecurity, Subject, TOKEN, connect_secured, provider};
-use crate::net::{Endpoint, KeepAlive, connect, open_over};
-use crate::peers::transport::{Failure, Lane, Receiver, Transport as _};
-use crate::peers::{LocalPeer, PeerIdentity, PeerService, PeerTransport, Secret};
-use crate::ports::grpc_service;
-use crate::proto::raft::raft_service_client::RaftServiceClient;
-use crate::util::fs::RealFileSystem;
-use crate::workers::Workers;
+use crate::InFlight;
+use crate::connections::connection::Protocol;
+use crate::connections::listen::{Listener, Shared};
+use crate::connections::ports::grpc_service;
+use crate::connections::workers::Workers;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -103,7 +103,7 @@ impl Node {
             stopping: stopping.clone(),
             tls: tls.clone(),
             held: Metrics::new().held,
-            lanes: crate::peer_streams::PeerStreamAcceptor {
+            lanes: crate::connections::peer_streams::PeerStreamAcceptor {
                 service: service.clone(),
                 runtime: tokio::runtime::Handle::current(),
             },
@@ -111,8 +111,8 @@ impl Node {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.expect("a port");
         let endpoint = listener.address.to_string().parse().expect("an address");
         let http2 = NodeSettings::default().base.http2;
-        let traffic = crate::api::TrafficGate::new(&CancellationToken::new());
-        let stream_window = crate::connection::STREAM_WINDOW;
+        let traffic = crate::TrafficGate::new(&CancellationToken::new());
+        let stream_window = crate::connections::connection::STREAM_WINDOW;
         let protocol = Protocol {
             http1: false,
             idle_timeout: TIMEOUT,

@@ -4,9 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use kvstore_net::tls::{ClientVerifier, describe_certificate};
 use parking_lot::Mutex;
-
-use crate::net::tls::{ClientVerifier, describe_certificate};
 
 /// A message is logged once within this time, because anyone can cause one.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -1,10 +1,10 @@
 //! Tests certificates from other CAs, and the effect of a reload on open connections.
 
+use kvstore_net::tls::{Authority, CA, connect_secured};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose as Usage, KeyPair};
 
 use super::tests::{config, fill, node, now, open};
 use super::*;
-use crate::net::tls::{Authority, CA, connect_secured};
 
 /// Writes a self-signed certificate for localhost that is valid for 24 hours, and its key.
 fn write_certificate(directory: &Path, usages: &[Usage]) {

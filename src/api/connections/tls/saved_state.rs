@@ -4,9 +4,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::config::{Config, Engine};
-use crate::net::tls::InheritedSecurity;
-use crate::util::fs::{RealFileSystem, inspect_sealed, write_sealed};
+use kvstore_config::{Config, Engine};
+use kvstore_net::tls::InheritedSecurity;
+use kvstore_storage::util::fs::{RealFileSystem, inspect_sealed, write_sealed};
 
 const FILE: &str = "security.state";
 

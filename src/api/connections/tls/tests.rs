@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use kvstore_net::tls::{Authority, CA, Subject};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::*;
-use crate::net::tls::{Authority, CA, Subject};
 
 pub(super) fn now() -> Timestamp {
     SystemClock.now()
@@ -35,7 +35,7 @@ pub(super) fn node(name: &str) -> Subject {
 }
 
 pub(super) fn config(directory: &Path, required: bool, peer_certificates: bool) -> NodeSettings {
-    let mut config = crate::config::Config::default();
+    let mut config = kvstore_config::Config::default();
     config.security.dir = Some(directory.to_owned());
     config.security.required = required;
     config.security.peer_certificates = peer_certificates;
@@ -112,7 +112,7 @@ async fn pair() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("bound").to_string();
     let address = address.parse().expect("an address");
-    let (ours, theirs) = tokio::join!(crate::net::connect(&address), listener.accept());
+    let (ours, theirs) = tokio::join!(kvstore_net::connect(&address), listener.accept());
     (ours.expect("connected"), theirs.expect("accepted").0)
 }
 

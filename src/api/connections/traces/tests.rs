@@ -8,6 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::join_all;
+use kvstore_config::{self as config, Sources};
+use kvstore_core::telemetry::traces::{Parent, SpanId, TraceContext, TraceId};
+use kvstore_net::proto::otlp::ExportResponse;
+use kvstore_net::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::{GetRequest, GetRingRequest, PutRequest, put_request};
+use kvstore_server::Server;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -18,14 +25,7 @@ use tonic_types::StatusExt as _;
 
 use super::transport::KEEP_ALIVE;
 use super::*;
-use crate::config::{self, Sources};
-use crate::proto::otlp::ExportResponse;
-use crate::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
-use crate::proto::v1::kv_service_client::KvServiceClient;
-use crate::proto::v1::{GetRequest, GetRingRequest, PutRequest, put_request};
-use crate::telemetry::traces::{Parent, SpanId, TraceContext, TraceId};
-use crate::test_ports::free_address;
-use kvstore_internal_server::server::Server;
+use crate::connections::test_ports::free_address;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -180,7 +180,7 @@ async fn leader_and_follower(nodes: &[(Server, TempDir)]) -> (usize, usize) {
 async fn client(server: &Server) -> KvServiceClient<Channel> {
     let address = server.grpc_address.expect("it is switched on");
     let endpoint = address.to_string().parse().expect("an address");
-    KvServiceClient::new(crate::net::open(&endpoint, KEEP_ALIVE).await.expect("it listens"))
+    KvServiceClient::new(kvstore_net::open(&endpoint, KEEP_ALIVE).await.expect("it listens"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,6 +13,13 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, Method, Request, header};
 use jiff::fmt::rfc2822::DateTimeParser;
+use kvstore_config::traces::CollectorUrl;
+use kvstore_config::{self as config, Traces};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::proto::otlp::trace_service_client::TraceServiceClient;
+use kvstore_net::proto::otlp::{ExportRequest, ExportResponse};
+use kvstore_net::tls::{CallerSecurity, plaintext_hint, provider};
+use kvstore_net::{Endpoint, KeepAlive, open_over, root};
 use prost::Message as _;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject as _;
@@ -25,14 +32,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic_types::StatusExt as _;
 
-use crate::config::traces::CollectorUrl;
-use crate::config::{self, Traces};
-use crate::http_client::{self, HttpConnection};
-use crate::net::tls::{CallerSecurity, plaintext_hint, provider};
-use crate::net::{Endpoint, KeepAlive, open_over, root};
-use crate::proto::otlp::trace_service_client::TraceServiceClient;
-use crate::proto::otlp::{ExportRequest, ExportResponse};
-use crate::tasks::spawn_blocking;
+use crate::connections::http_client::{self, HttpConnection};
 
 /// Keepalive settings for a gRPC connection.
 pub(super) const KEEP_ALIVE: KeepAlive = KeepAlive {

@@ -12,10 +12,10 @@
 
 use std::fmt::Display;
 
-use kvstore_internal_net::proto::etcd_schema::{Field, Kind, MessageType};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::etcd_schema::{Field, Kind, MessageType};
 use prost::encoding::uint64;
 
-use crate::error::{Error, Reason, Result};
 use crate::json_syntax;
 use crate::rest::decode::{Reader, decode_base64, write_bytes};
 use crate::rest::fields::{Text, parse_integer};

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kvstore_internal_net::proto::etcd_schema::{Field, Kind, MessageType};
+use kvstore_net::proto::etcd_schema::{Field, Kind, MessageType};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// Appends the JSON form of the message `wire` to `json`. Returns `None` if `wire` is malformed.

@@ -1,12 +1,12 @@
 //! The fuzz target for the JSON gateway, exported through [`crate::fuzzing`].
 
-use kvstore_internal_net::proto::etcd_schema::{MessageType, Method};
+use kvstore_core::error::Reason;
+use kvstore_net::proto::etcd_schema::{MessageType, Method};
 use serde::de::IgnoredAny;
 
 use super::decode::to_protobuf;
 use super::encode::to_json;
 use super::splitter::Splitter;
-use crate::error::Reason;
 
 /// Fuzzes the splitting and conversion of requests. The first line of the input is the end of a gRPC
 /// path, such as `Txn`, and the rest is the body.

@@ -37,7 +37,8 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, Version, header,
 };
 use http_body::Body as HttpBody;
-use kvstore_internal_net::proto::etcd_schema::Method;
+use kvstore_config::Cors;
+use kvstore_net::proto::etcd_schema::Method;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::StdError;
@@ -49,7 +50,6 @@ use self::responses::{error_response, text_response};
 use super::EtcdService;
 use super::errors::to_status;
 use super::metrics::Exporter;
-use crate::config::Cors;
 use crate::http::cors_layer;
 use crate::middleware::cross_origin::{OriginPolicy, OriginService};
 

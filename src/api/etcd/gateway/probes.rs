@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use http::{Response, StatusCode, Uri};
+use kvstore_db::router::Freshness;
 use serde_json::json;
 use tonic::body::Body;
 
@@ -12,7 +13,6 @@ use crate::etcd::EtcdService;
 use crate::etcd::errors::to_status;
 use crate::etcd::maintenance::VERSION;
 use crate::rest::fields::parameters;
-use crate::router::Freshness;
 
 /// The checks of `/readyz`. The first is also the check of `/livez`.
 const CHECKS: [Check; 4] =
@@ -161,7 +161,7 @@ async fn run_checks(
 fn check_liveness(service: &EtcdService) -> Result<(), String> {
     service.api.check_running().map_err(|error| error.message().to_owned())?;
 
-    match service.node().ok().and_then(crate::node::Node::failure) {
+    match service.node().ok().and_then(kvstore_db::node::Node::failure) {
         Some(_) => Err("a replica has failed; see the node's log".to_owned()),
         None => Ok(()),
     }

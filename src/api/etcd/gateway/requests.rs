@@ -8,14 +8,14 @@ use bytes::Bytes;
 use http::request::Parts;
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::Full;
-use kvstore_internal_net::proto::etcd_schema::{MessageType, Method};
+use kvstore_core::error::Result;
+use kvstore_net::proto::etcd_schema::{MessageType, Method};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::splitter::Splitter;
 use super::{PREFIX_BYTES, decode, to_status};
 use crate::decompress::too_large;
-use crate::error::Result;
 use crate::memory::CallMemory;
 use crate::middleware::slow_body::ReceiveDeadline;
 use crate::rest::body::Incoming;

@@ -5,7 +5,7 @@ use futures::{StreamExt as _, stream};
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use kvstore_internal_net::proto::etcd_schema::{MessageType, Method};
+use kvstore_net::proto::etcd_schema::{MessageType, Method};
 use serde_json::json;
 use tonic::body::Body;
 use tonic::{Code, Status};

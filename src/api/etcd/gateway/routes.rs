@@ -70,7 +70,7 @@ pub(super) fn grpc_path(route: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use kvstore_internal_net::proto::etcd_schema::Method;
+    use kvstore_net::proto::etcd_schema::Method;
 
     use super::*;
 

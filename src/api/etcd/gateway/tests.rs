@@ -1,7 +1,11 @@
 //! Tests of the conversions between JSON and protobuf. The expected texts are those of etcd 3.7.4.
 
 use bytes::Bytes;
-use kvstore_internal_net::proto::etcd_schema::Method;
+use kvstore_core::error::Result;
+use kvstore_net::proto::etcd::etcdserverpb::compare::TargetUnion;
+use kvstore_net::proto::etcd::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, WatchResponse};
+use kvstore_net::proto::etcd::mvccpb::{Event, KeyValue};
+use kvstore_net::proto::etcd_schema::Method;
 use kvstore_storage::fuzzing::Target;
 use kvstore_storage::fuzzing::seeds::{run_mutations, run_seeds};
 use proptest::collection::vec;
@@ -12,10 +16,6 @@ use serde_json::json;
 use super::decode::{DEPTH_MAX, to_protobuf};
 use super::encode::to_json;
 use super::fuzzing::{etcd_gateway, object_ends};
-use crate::error::Result;
-use crate::proto::etcd::etcdserverpb::compare::TargetUnion;
-use crate::proto::etcd::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, WatchResponse};
-use crate::proto::etcd::mvccpb::{Event, KeyValue};
 
 fn method(name: &str) -> &'static Method {
     Method::all().iter().find(|method| method.path.ends_with(name)).expect("a supported RPC")

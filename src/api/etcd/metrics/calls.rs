@@ -12,7 +12,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
-use kvstore_internal_net::proto::etcd_schema::Method;
+use kvstore_core::telemetry::Timings;
+use kvstore_net::proto::etcd_schema::Method;
 use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -20,7 +21,6 @@ use tower::Service;
 
 use super::page::{Definition, Page};
 use crate::etcd::paths;
-use crate::telemetry::Timings;
 
 const STARTED: Definition = ("grpc_server_started_total", "Calls that have started");
 const HANDLED: Definition = ("grpc_server_handled_total", "Calls that have ended, by status");

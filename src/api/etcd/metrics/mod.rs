@@ -10,6 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderValue, Response, header};
+use kvstore_db::node::Node;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::proto::etcd::etcdserverpb::StatusResponse;
 use tokio::sync::Mutex;
 use tonic::Status;
 use tonic::body::Body;
@@ -18,9 +21,6 @@ pub(super) use self::calls::{CallCounts, Counted};
 use self::page::{Definition, Page};
 use super::maintenance::VERSION;
 use super::{EtcdService, member_id};
-use crate::node::Node;
-use crate::proto::etcd::etcdserverpb::StatusResponse;
-use crate::tasks::spawn_blocking;
 
 const ID: Definition = ("etcd_server_id", "The id of this member; always 1");
 const API_VERSION: Definition = ("etcd_server_version", "The version of the etcd API; always 1");

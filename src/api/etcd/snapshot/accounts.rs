@@ -7,13 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etcd_snapshot::{AuthState, ROOT, UserOptions};
+use kvstore_core::access::{
+    ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, Document, OBSERVER, Password, User,
+};
+use kvstore_storage::util::time::Timestamp;
 use prost::Message as _;
 
 use super::revocations::Revocations;
 use super::roles::{self, RENAMED_ROOT};
-use crate::access::{ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, Document, OBSERVER, Password, User};
-use crate::util::time::Timestamp;
+use crate::etcd_snapshot::{AuthState, ROOT, UserOptions};
 
 /// Bounds the accounts and their warnings, because each common name repeats its user's roles.
 const BYTES_MAX: usize = 3 << 20;
@@ -238,7 +240,7 @@ impl<'a> Translation<'a> {
     /// An empty hash matches no password. etcd's option `no_password` is not used, because
     /// `etcdctl user passwd` has no effect on such an account.
     fn push(&mut self, name: &str, password: Option<&Password>, roles: &BTreeSet<&str>) {
-        let account = etcd_snapshot::User {
+        let account = crate::etcd_snapshot::User {
             name: name.to_owned().into(),
             password: password.map_or("", Password::hash).to_owned().into(),
             roles: roles.iter().copied().map(str::to_owned).collect(),

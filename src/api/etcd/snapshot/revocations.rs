@@ -3,8 +3,8 @@
 //! A revocation stores a hash, so only its comment, which defaults to the certificate's names,
 //! reveals the common name. Without that, the certificate may have any name.
 
-use crate::access::{COMMENT_BYTES_MAX, COMMON_NAME_PREFIX, CertificateId, Document};
-use crate::util::time::Timestamp;
+use kvstore_core::access::{COMMENT_BYTES_MAX, COMMON_NAME_PREFIX, CertificateId, Document};
+use kvstore_storage::util::time::Timestamp;
 
 /// The revoked certificates that have not expired.
 #[derive(Default)]

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etcd_snapshot::{Permission, ROOT, Role};
+use kvstore_core::access::{ADMIN, Document, READER, User};
 
-use crate::access::{ADMIN, Document, READER, User};
+use crate::etcd_snapshot::{Permission, ROOT, Role};
 
 /// Replaces the name of an ordinary role `root`, which would grant everything in etcd. No role of
 /// the cluster has a colon in its name.

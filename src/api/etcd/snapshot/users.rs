@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_snapshot::AuthState;
+use kvstore_core::access::Caller;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::super::EtcdService;
 use super::super::errors::to_status;
 use super::{accounts, offload};
-use crate::access::Caller;
-use crate::util::time::{Clock as _, SystemClock};
+use crate::etcd_snapshot::AuthState;
 
 /// The users wait for a quorum for as long as the keys do.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);

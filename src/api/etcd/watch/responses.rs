@@ -1,15 +1,15 @@
 //! Converts the events of a watch into etcd's messages.
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::{Revision, etcd_key};
+use kvstore_db::state_machine::etcd::EtcdEvent;
+use kvstore_net::proto::etcd::etcdserverpb::WatchResponse;
+use kvstore_net::proto::etcd::mvccpb::event::EventType;
+use kvstore_net::proto::etcd::mvccpb::{Event, KeyValue};
 use prost::Message as _;
 use prost::encoding::message;
 
-use crate::command::etcd::{Revision, etcd_key};
 use crate::etcd::convert::key_value;
-use crate::proto::etcd::etcdserverpb::WatchResponse;
-use crate::proto::etcd::mvccpb::event::EventType;
-use crate::proto::etcd::mvccpb::{Event, KeyValue};
-use crate::state_machine::etcd::EtcdEvent;
 
 /// A fragment is smaller than this, unless it has a single event. This is etcd's default size, which
 /// fits the 4 MiB that gRPC clients accept by default.

@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use kvstore_core::access::Caller;
+use kvstore_core::command::LeaseUser;
+use kvstore_core::command::etcd::{EtcdTxn, KeySpan, Revision, TxnResult};
+use kvstore_db::router::{
+    EtcdFailure, EventBatch, Freshness, RevisionBounds, Router, WatchOptions, WatchSet,
+    WatchSetUpdate, is_transient,
+};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::watch_bytes;
-use crate::access::Caller;
 use crate::call::Call;
-use crate::command::LeaseUser;
-use crate::command::etcd::{EtcdTxn, KeySpan, Revision, TxnResult};
 use crate::etcd::EtcdService;
 use crate::etcd::convert::readable;
 use crate::etcd::errors::to_status;
 use crate::etcd::txn_memory::result_bytes;
 use crate::kv::watch::{PERMISSION_RECHECK_INTERVAL, WatchPermit};
 use crate::memory::CallMemory;
-use crate::router::{
-    EtcdFailure, EventBatch, Freshness, RevisionBounds, Router, WatchOptions, WatchSet,
-    WatchSetUpdate, is_transient,
-};
 
 /// The pause before a failed read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

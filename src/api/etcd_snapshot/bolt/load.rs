@@ -6,18 +6,17 @@ use std::io::{Chain, Cursor, Read as _, Take};
 use std::{io, mem};
 
 use bytes::BufMut as _;
-
-use encryption::UnnamedFile;
+use kvstore_encryption::UnnamedFile;
 
 use super::{
     BRANCH, BUCKET_FLAG, ELEMENT_BYTES, FREE_LIST, HEADER_BYTES, Header, LEAF, META, META_PAGES,
     Meta,
 };
-use crate::scratch::ScratchFile;
+use crate::etcd_snapshot::scratch::ScratchFile;
 
 /// A finished database. The meta pages come first but are known last, so they stay in memory.
 pub(crate) type LoadedDatabase = Take<Chain<Cursor<Vec<u8>>, UnnamedFile>>;
-use crate::sort::Pair;
+use crate::etcd_snapshot::sort::Pair;
 
 const PAGE_BYTES: usize = 4096;
 

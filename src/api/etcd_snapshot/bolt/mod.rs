@@ -22,7 +22,7 @@ use bytes::{Buf as _, BufMut as _};
 
 pub(crate) use self::load::{LoadedDatabase, Loader};
 pub(crate) use self::scan::{Cursor, Database, Entry};
-use crate::failure::{Error, Result};
+use crate::etcd_snapshot::failure::{Error, Result};
 
 pub(crate) const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;

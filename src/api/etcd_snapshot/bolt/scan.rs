@@ -11,8 +11,8 @@ use super::{
     BRANCH, BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF, META_BYTES,
     META_PAGES, Meta,
 };
-use crate::failure::{Error, Result};
-use crate::source::{Source, index};
+use crate::etcd_snapshot::failure::{Error, Result};
+use crate::etcd_snapshot::source::{Source, index};
 
 /// Far above the height of a real tree, whose branches have dozens of children.
 const DEPTH_MAX: usize = 24;

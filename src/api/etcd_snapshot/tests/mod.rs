@@ -13,9 +13,9 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::bolt::Loader;
-use crate::scratch::Scratch;
-use crate::{
+use crate::etcd_snapshot::bolt::Loader;
+use crate::etcd_snapshot::scratch::Scratch;
+use crate::etcd_snapshot::{
     AuthState, CHECKSUM_BYTES, Change, ExportReport, KeyValue, Lease, ROOT, Records, Snapshot,
     SnapshotWriter, User,
 };

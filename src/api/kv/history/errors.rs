@@ -1,8 +1,8 @@
 //! The errors of history reads and rollbacks.
 
-use crate::backup::points::format_time;
-use crate::error::{Error, Reason};
-use crate::types::{Key, Version};
+use kvstore_backup::points::format_time;
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::types::{Key, Version};
 
 /// The number of versions that an error lists.
 const VERSIONS_LISTED: usize = 8;

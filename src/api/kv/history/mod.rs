@@ -11,12 +11,12 @@ mod versions;
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::{Capability, HistoryCatalog};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::Instant;
 
 use crate::Api;
 use crate::admin::member::Member;
-use crate::cluster::{Capability, HistoryCatalog};
-use crate::error::{Error, Reason, Result};
 
 impl Api {
     /// Returns the local member, if its cluster can have history policies.

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::cluster::history_time::wall_of;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, Version};
+use kvstore_db::router::{AHEAD_MAX_MS, PageTokens, Router};
+use kvstore_db::shard::key_history::query::{
+    VersionPage, VersionPosition, VersionQuery, VersionScope, VersionTask, VersionedKey,
+};
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::{Instant, sleep};
 
 use super::errors::no_policy;
 use crate::Api;
-use crate::access::{Caller, Permission, allow};
-use crate::cluster::HistoryCatalog;
-use crate::cluster::history_time::wall_of;
-use crate::error::{Error, Reason, Result};
 use crate::kv::validate;
-use crate::router::{AHEAD_MAX_MS, PageTokens, Router};
-use crate::shard::key_history::query::{
-    VersionPage, VersionPosition, VersionQuery, VersionScope, VersionTask, VersionedKey,
-};
-use crate::types::{Key, Version};
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
 
 const PAGE_ITEMS_DEFAULT: usize = 100;
 pub(super) const PAGE_ITEMS_MAX: usize = 1_000;

@@ -1,24 +1,24 @@
 //! ReadAt and PlanRollback, which read the state of a past time. They need the permission to read all
 //! requested keys.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::cluster::history_time::epoch_of;
+use kvstore_core::cluster::{Capability, HistoryCatalog, HistoryPolicy};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{Key, Version};
+use kvstore_db::router::{AHEAD_MAX_MS, PageTokens, TokenLayout};
+use kvstore_db::shard::key_history::query::{
+    VersionDetail, VersionItem, VersionPage, VersionPosition, VersionQuery, VersionScope,
+    VersionTask, VersionedKey,
+};
+use kvstore_net::proto::v1::{
+    PlanRollbackRequest, PlanRollbackResponse, ReadAtRequest, ReadAtResponse, RollbackStep,
+};
 
 use super::errors::{no_policy, too_early, unexpected_item, unreachable};
 use super::pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, decode_token, next_token, page_items};
 use super::versions::describe;
-use crate::cluster::history_time::epoch_of;
-use crate::cluster::{Capability, HistoryCatalog, HistoryPolicy};
-use crate::error::{Error, Reason, Result};
 use crate::kv::validate;
-use crate::proto::v1::{
-    PlanRollbackRequest, PlanRollbackResponse, ReadAtRequest, ReadAtResponse, RollbackStep,
-};
-use crate::router::{AHEAD_MAX_MS, PageTokens, TokenLayout};
-use crate::shard::key_history::query::{
-    VersionDetail, VersionItem, VersionPage, VersionPosition, VersionQuery, VersionScope,
-    VersionTask, VersionedKey,
-};
-use crate::types::{Key, Version};
 use crate::{Api, call::Call};
 
 /// Maximum size of the transaction that applies one page of a plan.

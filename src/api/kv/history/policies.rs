@@ -1,29 +1,29 @@
 //! Enables, disables and lists history policies.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_backup::points::format_time;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::{
+    ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope, TransitionError,
+};
+use kvstore_core::error::Result;
+use kvstore_core::operations::Rpc;
+use kvstore_db::node::Node;
+use kvstore_db::router::Router;
+use kvstore_db::router::catalogs::shard_deadline;
+use kvstore_net::proto::v1::{
+    self, DisableHistoryRequest, DisableHistoryResponse, EnableHistoryRequest,
+    EnableHistoryResponse, ListHistoryPoliciesRequest, ListHistoryPoliciesResponse,
+};
 use tokio::time::timeout_at;
 
 use crate::Api;
-use crate::access::{Permission, allow};
 use crate::admin::preconditions::revision_of;
-use crate::backup::points::format_time;
 use crate::call::Call;
-use crate::cluster::{
-    ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope, TransitionError,
-};
-use crate::error::Result;
 use crate::kv::catalogs::CatalogEntry;
 use crate::kv::query::may_read_prefix;
 use crate::kv::scopes::{
     concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
 };
-use crate::node::Node;
-use crate::proto::v1::{
-    self, DisableHistoryRequest, DisableHistoryResponse, EnableHistoryRequest,
-    EnableHistoryResponse, ListHistoryPoliciesRequest, ListHistoryPoliciesResponse,
-};
-use crate::router::Router;
-use crate::router::catalogs::shard_deadline;
 
 impl Api {
     /// Creates a policy or changes its limits, and waits briefly for its backfill.

@@ -1,17 +1,17 @@
 //! Predicts which tenants a new history policy blocks. The policy records a version of every existing
 //! key, which about doubles the bytes that a quota counts.
 
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy, KeyScope, QuotaCatalog};
+use kvstore_core::error::Result;
+use kvstore_db::state_machine::quotas::backfill_bytes;
+use kvstore_net::proto::admin::{BlockedTenant, PredictHistoryRequest, PredictHistoryResponse};
+use kvstore_net::proto::v1::{GetUsageRequest, ListTenantsRequest, TenantUsage};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use tokio::time::{Instant, timeout_at};
 
 use crate::Api;
 use crate::call::Call;
-use crate::cluster::{HistoryCatalog, HistoryPolicy, KeyScope, QuotaCatalog};
-use crate::error::Result;
 use crate::kv::scopes::parse_scope;
-use crate::proto::admin::{BlockedTenant, PredictHistoryRequest, PredictHistoryResponse};
-use crate::proto::v1::{GetUsageRequest, ListTenantsRequest, TenantUsage};
-use crate::state_machine::quotas::backfill_bytes;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// The number of tenants that a response names.
 const LISTED_MAX: usize = 100;

@@ -2,28 +2,30 @@
 
 use std::time::Duration;
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::cluster::history_time::PurgeRecord;
+use kvstore_core::cluster::{
+    Capability, ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope,
+};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::Key;
+use kvstore_db::node::Node;
+use kvstore_db::node::events::{Event, EventKind};
+use kvstore_db::router::{PageTokens, Router, TokenLayout};
+use kvstore_db::shard::key_history::query::{
+    VersionDetail, VersionQuery, VersionScope, VersionTask,
+};
+use kvstore_net::proto::v1::{
+    CountVersionsRequest, CountVersionsResponse, PurgeHistoryRequest, PurgeHistoryResponse,
+};
+use kvstore_storage::util::time::Timestamp;
 
 use super::errors::no_policy;
 use super::pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, decode_token, next_token, scope_of};
 use super::policies::check_limits;
-use crate::cluster::history_time::PurgeRecord;
-use crate::cluster::{
-    Capability, ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope,
-};
-use crate::error::{Error, Kind, Reason, Result};
 use crate::kv::scopes::stored_scope;
 use crate::kv::validate;
 use crate::middleware::admin_call::describe_change;
-use crate::node::Node;
-use crate::node::events::{Event, EventKind};
-use crate::proto::v1::{
-    CountVersionsRequest, CountVersionsResponse, PurgeHistoryRequest, PurgeHistoryResponse,
-};
-use crate::router::{PageTokens, Router, TokenLayout};
-use crate::shard::key_history::query::{VersionDetail, VersionQuery, VersionScope, VersionTask};
-use crate::types::Key;
-use crate::util::time::Timestamp;
 use crate::{Api, call::Call};
 
 /// Counts every version except the newest.

@@ -3,24 +3,24 @@
 
 use std::collections::BTreeSet;
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::command::{Attribution, Outcome, TtlSeconds};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{LeaseId, RequestId, RequestLimits, Version};
+use kvstore_db::router::{
+    Freshness, Restoration, RollbackOutcome, RollbackStep, Router, rejection_error,
+};
+use kvstore_db::shard::key_history::query::{RetainedVersion, VersionItem};
+use kvstore_net::proto::v1::{self, RollbackRequest, RollbackResponse};
 
 use super::errors::{of_key, unexpected_item};
 use super::pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, locate};
 use super::versions::{lookup, retained};
-use crate::access::{Permission, allow};
-use crate::cluster::HistoryCatalog;
-use crate::command::{Attribution, Outcome, TtlSeconds};
-use crate::error::{Error, Kind, Reason, Result};
 use crate::kv::attribution::attribution_fields;
 use crate::kv::txn::within;
 use crate::kv::validate;
-use crate::proto::v1::{self, RollbackRequest, RollbackResponse};
-use crate::router::{
-    Freshness, Restoration, RollbackOutcome, RollbackStep, Router, rejection_error,
-};
-use crate::shard::key_history::query::{RetainedVersion, VersionItem};
-use crate::types::{LeaseId, RequestId, RequestLimits, Version};
 use crate::{Api, call::Call};
 
 impl Api {

@@ -2,30 +2,30 @@
 
 use std::time::Duration;
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::cluster::history_time::TimeRecords;
+use kvstore_core::command::TtlSeconds;
+use kvstore_core::error::Result;
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::{LeaseId, Value, Version};
+use kvstore_db::router::{PageTokens, TokenLayout};
+use kvstore_db::shard::key_history::query::{
+    RetainedVersion, VersionDetail, VersionFilter, VersionItem, VersionQuery, VersionScope,
+    VersionTask, VersionedKey,
+};
+use kvstore_db::state_machine::key_history::rows::VersionOperation;
+use kvstore_net::proto::v1::{
+    GetVersionRequest, GetVersionResponse, HistoryOperation, KeyVersion, ListVersionsRequest,
+    ListVersionsResponse, key_version,
+};
+use kvstore_storage::util::time::Timestamp;
 
 use super::errors::{missing_version, unexpected_item};
 use super::pages::{
     PAGE_BYTES_MAX, PAGE_ITEMS_MAX, decode_token, locate, next_token, page_items, scope_of,
 };
-use crate::access::{Permission, allow};
-use crate::cluster::HistoryCatalog;
-use crate::cluster::history_time::TimeRecords;
-use crate::command::TtlSeconds;
-use crate::error::Result;
 use crate::kv::{json_text, validate};
-use crate::proto::v1::{
-    GetVersionRequest, GetVersionResponse, HistoryOperation, KeyVersion, ListVersionsRequest,
-    ListVersionsResponse, key_version,
-};
-use crate::router::{PageTokens, TokenLayout};
-use crate::shard::key_history::query::{
-    RetainedVersion, VersionDetail, VersionFilter, VersionItem, VersionQuery, VersionScope,
-    VersionTask, VersionedKey,
-};
-use crate::state_machine::key_history::rows::VersionOperation;
-use crate::types::{LeaseId, Value, Version};
-use crate::util::time::Timestamp;
 use crate::{Api, call::Call};
 
 impl Api {

@@ -2,24 +2,24 @@
 
 mod tenants;
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::{ClusterState, KeyScope, Quota, QuotaCatalog, TransitionError};
+use kvstore_core::error::Result;
+use kvstore_core::operations::Rpc;
+use kvstore_db::router::Router;
+use kvstore_db::router::catalogs::shard_deadline;
+use kvstore_net::proto::v1::{
+    self, DeleteQuotaRequest, DeleteQuotaResponse, ListQuotasRequest, ListQuotasResponse,
+    SetQuotaRequest, SetQuotaResponse,
+};
 
 use crate::Api;
-use crate::access::{Permission, allow};
 use crate::admin::preconditions::revision_of;
 use crate::call::Call;
-use crate::cluster::{ClusterState, KeyScope, Quota, QuotaCatalog, TransitionError};
-use crate::error::Result;
 use crate::kv::catalogs::CatalogEntry;
 use crate::kv::scopes::{
     concerns, describe_scope_change, invalid, parse_scope, stored_scope, warning,
 };
-use crate::proto::v1::{
-    self, DeleteQuotaRequest, DeleteQuotaResponse, ListQuotasRequest, ListQuotasResponse,
-    SetQuotaRequest, SetQuotaResponse,
-};
-use crate::router::Router;
-use crate::router::catalogs::shard_deadline;
 
 impl Api {
     /// Creates a quota, or replaces its limits.

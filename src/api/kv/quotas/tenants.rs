@@ -1,20 +1,20 @@
 //! ListTenants. It reads only below the prefixes that the caller may read, so neither a page token nor
 //! the length of a page reveals another tenant.
 
-use kvstore_internal_core::operations::Rpc;
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::cluster::QuotaCatalog;
+use kvstore_core::error::Result;
+use kvstore_core::operations::Rpc;
+use kvstore_core::types::KEY_BYTES_MAX;
+use kvstore_db::router::{ListedTenant, PageTokens, Router, TokenLayout};
+use kvstore_net::proto::v1::{ListTenantsRequest, ListTenantsResponse, TenantUsage};
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{invalid, to_message};
 use crate::Api;
-use crate::access::{Caller, Permission, allow};
 use crate::call::Call;
-use crate::cluster::QuotaCatalog;
-use crate::error::Result;
 use crate::kv::query::may_read_prefix;
-use crate::proto::v1::{ListTenantsRequest, ListTenantsResponse, TenantUsage};
-use crate::router::{ListedTenant, PageTokens, Router, TokenLayout};
-use crate::types::KEY_BYTES_MAX;
 
 const LIMIT_DEFAULT: u32 = 1_000;
 const LIMIT_MAX: u32 = 10_000;

@@ -7,11 +7,11 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use kvstore_db::router::{BatchKey, ChangeBatch, Filter};
 use parking_lot::Mutex;
 
 use super::events::{EventFormat, responses};
 use crate::grpc::encoded::append_message;
-use crate::router::{BatchKey, ChangeBatch, Filter};
 
 /// The filters and encoded responses that this node's watchers currently use.
 #[derive(Default)]

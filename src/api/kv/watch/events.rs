@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::budget::Account;
+use kvstore_db::raft::blocking::compute;
+use kvstore_db::router::{ReadItem, Selection, WatchMessage, WatchUpdate};
+use kvstore_db::state_machine::{Event as Change, EventKind as ChangeKind};
+use kvstore_net::proto::v1::{self, Event, EventKind, WatchResponse};
+
 use super::MESSAGE_BYTES;
-use crate::budget::Account;
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{self, Event, EventKind, WatchResponse};
-use crate::raft::blocking::compute;
-use crate::router::{ReadItem, Selection, WatchMessage, WatchUpdate};
-use crate::state_machine::{Event as Change, EventKind as ChangeKind};
 
 /// Maximum bytes of JSON that one message may parse on a runtime thread.
 const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -135,14 +136,14 @@ fn stored(item: ReadItem) -> Event {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::types::{Key, Value, Version};
+    use kvstore_db::budget::testing::{expensive_document, field_test, seeds};
     use kvstore_json::Pointer;
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::budget::testing::{expensive_document, field_test, seeds};
     use crate::test_allocator::allocations;
-    use crate::types::{Key, Value, Version};
 
     /// Ranges and counts evaluate a selection in the same way, and charge the same parsed bytes.
     #[test]

@@ -2,10 +2,10 @@
 
 use std::fmt::{self, Display};
 
-use kvstore_internal_net::proto::routes::{Field, Kind, ROUTES, Route};
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::routes::{Field, Kind, ROUTES, Route};
 
 use super::{Input, find};
-use crate::error::{Error, Reason};
 use crate::rest::embedded::{self, ValueForm};
 use crate::rest::fields::Members;
 use crate::rest::paths;

@@ -15,7 +15,9 @@ mod wire;
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use kvstore_internal_net::proto::routes::{Field, Kind, ROUTES, Route};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::routes::{Field, Kind, ROUTES, Route};
+use kvstore_net::proto::v1::TxnRequest;
 use smallvec::SmallVec;
 
 use self::errors::Location;
@@ -25,10 +27,8 @@ pub(crate) use self::wire::{decode_base64, write_bytes};
 use super::embedded::{self, ValueForm};
 use super::fields::{self, Members, Text};
 use super::paths;
-use crate::error::{Error, Reason, Result};
 use crate::json_syntax;
 use crate::kv::validate;
-use crate::proto::v1::TxnRequest;
 
 const QUERY_BYTES_MAX: usize = 16 << 10;
 const PARAMETERS_MAX: usize = 128;

@@ -1,10 +1,10 @@
 //! A pull parser for JSON bodies. `serde_json` parses the tokens, but its visitors cannot look ahead,
 //! so they would need a second pass to keep the text of a number or a document.
 
+use kvstore_core::error::{Error, Reason, Result};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::error::{Error, Reason, Result};
 use crate::rest::fields::Text;
 
 #[derive(Clone, Copy)]

@@ -1,12 +1,12 @@
 //! Tests the REST decoder, with the generated proto3 JSON parser as an oracle.
 
+use kvstore_net::proto::admin::SetUserRequest;
+use kvstore_net::proto::v1::{BatchPutRequest, PutRequest, RangeRequest};
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
 use crate::DOCUMENT_PATH;
-use crate::proto::admin::SetUserRequest;
-use crate::proto::v1::{BatchPutRequest, PutRequest, RangeRequest};
 use crate::rest::fuzzing::{decode, rest_diagnosis};
 use crate::rest::transcode::to_json;
 

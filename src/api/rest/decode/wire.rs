@@ -3,11 +3,11 @@
 
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::{Engine as _, alphabet};
-use kvstore_internal_net::proto::routes::{Field, Kind};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::routes::{Field, Kind};
 use prost::encoding::{self, WireType};
 
 use super::errors;
-use crate::error::{Error, Reason, Result};
 use crate::rest::fields::{enum_name, parse_integer};
 
 const ANY_PADDING: GeneralPurposeConfig =

@@ -9,20 +9,20 @@
 //! Segments never delete a version, so the key's last timeline decides which versions are restored.
 
 use bytes::Bytes;
-
-use super::{LEASE, Overlay, malformed};
-use crate::cluster::HistoryCatalog;
-use crate::command::{Attribution, AttributionFields};
-use crate::error::Result;
-use crate::scratch_engine::ScratchEngine;
-use crate::shard::export::ExportedRow;
-use crate::state_machine::key_history::rows::{
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::command::{Attribution, AttributionFields};
+use kvstore_core::error::Result;
+use kvstore_core::types::Version;
+use kvstore_db::shard::export::ExportedRow;
+use kvstore_db::state_machine::key_history::rows::{
     CATALOG, END, HistoryRowKey, TIMELINE, Timeline, VersionRow, decode_catalog, timeline_key,
     version_key,
 };
-use crate::storage::KeyRange;
-use crate::types::Version;
-use crate::util::coding::Cursor;
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::coding::Cursor;
+
+use super::{LEASE, Overlay, malformed};
+use crate::scratch_engine::ScratchEngine;
 
 const PREFIX: &[u8] = &[LEASE + 1];
 

@@ -1,9 +1,9 @@
 //! The options of `backup restore` that select keys for a restore into a live cluster.
 
-use crate::backup::{ConflictPolicy, PrefixRestore};
-use crate::cli::error::{Error, Result};
-use crate::cli::notation::{Notation, etcd_key};
-use crate::command::etcd::notation;
+use kvstore_backup::{ConflictPolicy, PrefixRestore};
+use kvstore_core::command::etcd::notation;
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::notation::{Notation, etcd_key};
 
 /// The group `part` has the options that make a restore a live one.
 #[derive(clap::Args)]

@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
+use kvstore_backup::points::{DataVersion, PointIndex, PointName, RestoreTime, format_time};
+use kvstore_backup::{
+    self as backup, BackupListing, BackupManifest, BackupTarget, Progress, VerifiedBackup,
+};
+use kvstore_core::access::Document;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+use kvstore_tools::error::{Error, Result};
+use kvstore_tools::output::print_message;
 use serde_json::{Value, json};
 
-use crate::access::Document;
-use crate::backup::points::{DataVersion, PointIndex, PointName, RestoreTime, format_time};
-use crate::backup::{self, BackupListing, BackupManifest, BackupTarget, Progress, VerifiedBackup};
-use crate::cli::backup::points::duration;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::print_message;
-use crate::util::time::{Clock as _, SystemClock};
+use crate::backup::points::duration;
 
 /// A warning is printed if the newest point is this much older than the requested time.
 const STALE_MS: u64 = 30_000;

@@ -12,12 +12,12 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeRecord, Document, Result, User, refuse};
 use crate::access::CertificateId;
 use crate::cluster::TransitionError;
-use crate::util::time::Timestamp;
 
 /// Maximum number of revocations, and of exemptions. A restore may exceed it instead of dropping a
 /// revocation, and is bounded by the size of the document.

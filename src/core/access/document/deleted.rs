@@ -126,9 +126,10 @@ impl From<EncodedDocument> for Document {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::util::time::Timestamp;
+
     use super::*;
     use crate::access::{ChangeRecord, UserChange};
-    use crate::util::time::Timestamp;
 
     /// Creates the user, and returns the time up to which its certificates are revoked.
     fn create(document: &mut Document, name: &str) -> u64 {

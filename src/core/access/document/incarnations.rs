@@ -79,8 +79,9 @@ pub fn principal_name(principal: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::util::time::Timestamp;
+
     use super::*;
-    use crate::util::time::Timestamp;
 
     const STORED: &str = r#"{"format":1,"roles":{},"users":{"ada":{"roles":["(incarnation) 1f","reader"],"disabled":false,"certificates":[],"certificates_made_after":7,"rate":0,"in_flight":0,"changed":{"by":"admin","at":9}}},"tokens":{}}"#;
 

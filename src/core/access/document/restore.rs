@@ -1,9 +1,10 @@
 //! Replaces the access document with the one from a backup, and keeps credentials revoked across a
 //! restore.
 
+use kvstore_storage::util::time::Timestamp;
+
 use super::{ADMIN, Document, OPERATOR, Result, TokenHash, User, is_user_name, refuse};
 use crate::cluster::TransitionError;
-use crate::util::time::Timestamp;
 
 impl Document {
     /// Like [`Self::from_json`], but also validates the entries, because a client supplies them.

@@ -4,6 +4,7 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256, RsaKeySize};
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use crate::access::{
 };
 use crate::error::Reason;
 use crate::types::Key as StoredKey;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// An issuer's signing key, with the public key as a JWK.
 struct Signer {

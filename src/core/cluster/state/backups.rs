@@ -1,10 +1,10 @@
 //! Scheduled backups: the interval, the retention policy and the result of the last backup. They
 //! are part of the cluster state, so they survive leader changes.
 
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, TransitionError, UnknownFields, refuse};
-use crate::util::time::Timestamp;
 
 /// The allowed backup interval in seconds: one minute to 31 days.
 const EVERY_SECONDS: std::ops::RangeInclusive<u32> = 60..=31 * 24 * 3_600;

@@ -1,5 +1,7 @@
 //! Changes to the catalog of history policies. The leader of each shard follows this catalog.
 
+use kvstore_storage::util::time::Timestamp;
+
 use super::{ClusterState, TransitionError, refuse};
 use crate::cluster::history_time::TimeRecords;
 use crate::cluster::key_history::PATTERNS_MAX;
@@ -8,7 +10,6 @@ use crate::cluster::{
     VersionGate as _,
 };
 use crate::types::ShardId;
-use crate::util::time::Timestamp;
 
 /// The requested limits of a policy. An absent limit keeps its current value, or gets the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -7,6 +7,8 @@
 //! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint); `21` over quota, see `quota_violation.rs`; `22` a step's result and quota findings; `23` the same and a history time (varint); `24` purged keys: keys processed, count (varints); `25` history time (varint) |
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+use kvstore_storage::util::time::Timestamp;
 
 use super::{DecodeError, SUBTAG_ETCD, VERSION};
 use crate::command::etcd::EtcdOutcome;
@@ -15,8 +17,6 @@ use crate::command::{
     DetailedStep, LeaseOutcome, Outcome, QuotaFindings, QuotaViolation, TxnOutcome, TxnStepResult,
 };
 use crate::types::Version;
-use crate::util::coding::{Cursor, put_varint};
-use crate::util::time::Timestamp;
 
 const OUTCOME_PUT: u8 = 1;
 const OUTCOME_DELETE: u8 = 2;

@@ -7,10 +7,11 @@
 //! | `4` checkpoint | sequence (varint), state (slice) |
 //! | `5` resume | copy (varint) |
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+
 use super::{Proposal, put_rows, read_many};
 use crate::command::Reshard;
 use crate::types::SHARDS_MAX;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const DRAIN: u8 = 1;
 const ROWS: u8 = 2;

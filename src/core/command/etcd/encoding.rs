@@ -21,6 +21,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::super::fields::{self, put_value, read_bool, read_key, read_many, read_text};
 use super::{
@@ -30,7 +31,6 @@ use super::{
 };
 use crate::command::{LeaseUser, TtlSeconds};
 use crate::types::{Key, LeaseId, Value};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const ORDERS: [Ordering; 3] = [Ordering::Less, Ordering::Equal, Ordering::Greater];
 

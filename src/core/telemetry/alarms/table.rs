@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use kvstore_storage::util::fs::Space;
+use kvstore_storage::util::time::Timestamp;
+
 use super::Severity::{self, Page, Warn};
 use crate::telemetry::Handles;
-use crate::util::fs::Space;
-use crate::util::time::Timestamp;
 
 /// Maximum number of names listed in an alarm's text. The rest are only counted.
 const NAMES_SHOWN: usize = 3;

@@ -1,9 +1,10 @@
 //! Tests that each alarm is raised after its condition has held long enough, and clears afterwards.
 
+use kvstore_storage::util::fs::Space;
+use kvstore_storage::util::time::Timestamp;
+
 use super::*;
 use crate::telemetry::Handles;
-use crate::util::fs::Space;
-use crate::util::time::Timestamp;
 
 const SECOND: Duration = Duration::from_secs(1);
 

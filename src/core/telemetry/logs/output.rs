@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use kvstore_storage::util::fs::private;
 use parking_lot::Mutex;
 use rolling_file::{BasicRollingFileAppender, RollingConditionBasic};
 
 use crate::telemetry::Episode;
-use crate::util::fs::private;
 
 /// How long a log destination must go without write errors before it counts as recovered. The delay
 /// is needed because writing the log line that reports the recovery may itself fail.

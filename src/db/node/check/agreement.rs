@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::NodeName;
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, sleep};
 
 use super::{GroupReport, ReplicaReport, Verdict};
-use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::raft::types::GroupId;
-use crate::types::ShardId;
 
 /// The pause between two checks doubles up to this many election timeouts.
 const BACKOFF_TIMEOUTS_MAX: u32 = 30;

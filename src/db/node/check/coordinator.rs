@@ -4,19 +4,19 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{Capability, CheckOutcome, ClusterState, VersionGate as _};
+use kvstore_core::command::{Change, Command};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_net::proto::raft::check_request::Action;
+use kvstore_net::proto::raft::check_response::Outcome;
+use kvstore_net::proto::raft::{CheckRequest, CheckResult};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::rpc::Reply;
 use super::{Depth, GroupReport, ReplicaReport, ReplicaStatus, Verdict, new_id};
-use crate::cluster::{Capability, CheckOutcome, ClusterState, VersionGate as _};
-use crate::command::{Change, Command};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::proto::raft::check_request::Action;
-use crate::proto::raft::check_response::Outcome;
-use crate::proto::raft::{CheckRequest, CheckResult};
 use crate::raft::types::GroupId;
-use crate::types::ShardId;
 
 /// Time for one proposal or one read of the cluster's state, in election timeouts.
 const REQUEST_TIMEOUTS: u32 = 5;

@@ -2,15 +2,15 @@
 //! protobuf message, and travels in a `Request::Ask`. Nodes send it only from cluster version 3 on.
 
 use bytes::Bytes;
+use kvstore_core::cluster::NodeName;
+use kvstore_net::proto::raft::check_request::Action;
+use kvstore_net::proto::raft::check_response::Outcome;
+use kvstore_net::proto::raft::{self, CheckRequest, CheckResponse};
 use prost::Message;
 
 use super::Depth;
-use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
-use crate::proto::raft::check_request::Action;
-use crate::proto::raft::check_response::Outcome;
-use crate::proto::raft::{self, CheckRequest, CheckResponse};
 use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
 use crate::state_machine::indexes::audit::IndexFault;
@@ -110,10 +110,10 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::proto::raft::CheckResult;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::proto::raft::CheckResult;
 
     #[test]
     fn index_faults_keep_their_released_encoding() {

@@ -8,20 +8,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_net::proto::admin::GetCheckResponse;
+use kvstore_net::proto::raft::CheckRequest;
+use kvstore_net::proto::raft::check_request::Action;
+use kvstore_net::proto::raft::check_response::Outcome;
 use prost::Message as _;
 use tokio::time::sleep;
 
 use super::coordinator::require_capability;
 use super::{GroupReport, Verdict, new_id};
-use crate::cluster::{Capability, NodeName, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::proto::admin::GetCheckResponse;
-use crate::proto::raft::CheckRequest;
-use crate::proto::raft::check_request::Action;
-use crate::proto::raft::check_response::Outcome;
 use crate::raft::types::GroupId;
-use crate::types::ShardId;
 
 /// Maximum number of on-demand consistency checks whose results a node keeps.
 const RUNS_MAX: usize = 4;

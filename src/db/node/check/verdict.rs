@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::NodeName;
-use crate::proto::admin::{GroupCheck, ReplicaCheck};
-use crate::proto::raft::StateDigest;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::types::ShardId;
+use kvstore_net::proto::admin::{GroupCheck, ReplicaCheck};
+use kvstore_net::proto::raft::StateDigest;
+
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::indexes::audit::IndexFault;
-use crate::types::ShardId;
 
 /// Maximum number of faulty indexes that a report describes, which bounds the size of its pages.
 const FAULTS_SHOWN_MAX: usize = 8;

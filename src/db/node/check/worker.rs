@@ -12,21 +12,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kvstore_net::proto::raft::check_response::Outcome;
+use kvstore_net::proto::raft::{CheckProgress, CheckResult, StateDigest};
+use kvstore_storage::engine;
+use kvstore_storage::util::caching::without_caching;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::Depth;
 use crate::node::Node;
-use crate::proto::raft::check_response::Outcome;
-use crate::proto::raft::{CheckProgress, CheckResult, StateDigest};
 use crate::raft::Replica;
 use crate::raft::blocking::blocking;
 use crate::raft::state::StateHasher;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::indexes::audit::IndexFault;
-use crate::storage;
-use crate::util::caching::without_caching;
 
 /// Maximum number of concurrent checks on a node. Each may hold an engine view.
 const JOBS_MAX: usize = 8;
@@ -69,7 +69,7 @@ struct Job {
     group: GroupId,
     replica: ReplicaId,
     depth: Depth,
-    hasher: oneshot::Receiver<storage::Result<StateHasher>>,
+    hasher: oneshot::Receiver<engine::Result<StateHasher>>,
 }
 
 /// The reason why a job did not finish.
@@ -78,8 +78,8 @@ enum JobError {
     Aborted(String),
 }
 
-impl From<storage::Error> for JobError {
-    fn from(error: storage::Error) -> Self {
+impl From<engine::Error> for JobError {
+    fn from(error: engine::Error) -> Self {
         let detail = error.to_string();
         if error.is_data_loss() { Self::Corrupt(detail) } else { Self::Aborted(detail) }
     }
@@ -253,7 +253,7 @@ impl Node {
     async fn run_steps(
         &self,
         job: &Job,
-        mut step: impl FnMut() -> storage::Result<Option<u64>>,
+        mut step: impl FnMut() -> engine::Result<Option<u64>>,
     ) -> Result<u64, JobError> {
         let worker = &self.checks.worker;
         let mut total = 0;

@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, Epoch, NodeName, SplitPreference, list};
 use tokio::time::Instant;
 
 use super::shard_count::{SplitCause, SplitProposal, WorkloadMonitor};
 use super::split_countdown::Countdown;
-use crate::cluster::{ClusterState, Epoch, NodeName, SplitPreference, list};
 use crate::node::Node;
 
 const SPACE_LOG_INTERVAL: Duration = Duration::from_mins(10);
@@ -188,10 +188,10 @@ impl SplitTimer {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::Settings;
     use tokio::time::advance;
 
     use super::*;
-    use crate::cluster::Settings;
     use crate::node::testing::newcomer;
 
     const GRACE: Duration = Duration::from_mins(30);

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kvstore_core::cluster::{
+    Capability, ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard, VersionGate as _,
+};
 use parking_lot::Mutex;
 use tokio_util::sync::DropGuard;
 
-use crate::cluster::{
-    Capability, ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard, VersionGate as _,
-};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::node::check::agreement::until_agreement;

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, NodeLifecycle, NodeName, check_zone_diversity};
+use kvstore_core::error::Result;
 use tokio::time::{Instant, timeout};
 
 use super::automatic_split::AutomaticSplit;
 use super::split_countdown::PostponementTimer;
 use super::split_policy::SplitAnnouncer;
-use crate::cluster::{ClusterState, NodeLifecycle, NodeName, check_zone_diversity};
-use crate::error::Result;
 use crate::node::Node;
 use crate::raft::health::LinkFault;
 use crate::raft::replica::{Replica, TargetMembership};
@@ -269,8 +269,9 @@ async fn give_up(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::{Capability, Settings};
+
     use super::*;
-    use crate::cluster::{Capability, Settings};
     use crate::node::testing::newcomer;
 
     #[tokio::test(start_paused = true)]

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{ClusterState, ReplicaChange, Replicas, Shard};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use tokio::time::{sleep, timeout};
 
 use super::move_checks::{Clearance, MoveChecks};
-use crate::cluster::{ClusterState, ReplicaChange, Replicas, Shard};
-use crate::error::Result;
 use crate::node::Node;
 use crate::raft::replica::{Replica, Step, TargetMembership};
 use crate::raft::types::{ReplicaId, StoredMembership};
-use crate::types::ShardId;
 
 /// Pause between two steps of a Raft membership change.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);

@@ -6,11 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{
+    Capability, ClusterState, ShardLayout, SplitPostponement, VersionGate as _,
+};
+use kvstore_core::error::Result;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::cluster::{Capability, ClusterState, ShardLayout, SplitPostponement, VersionGate as _};
-use crate::error::Result;
 use crate::node::Node;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::shard_count::{AdaptivePolicy, SplitProposal};
-use crate::cluster::{
+use kvstore_core::cluster::{
     Capability, ClusterState, SplitPreference, VersionGate as _, describe_key_groups,
 };
+
+use super::shard_count::{AdaptivePolicy, SplitProposal};
 use crate::node::Node;
 
 /// A node's settings for automatic splits. The default splits once, into the configured count, as
@@ -141,8 +142,9 @@ fn rule_conflict(own: SplitPreference, state: &ClusterState) -> Option<String> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use kvstore_core::cluster::{KeyGroups, NodeName, Settings};
+
     use super::*;
-    use crate::cluster::{KeyGroups, NodeName, Settings};
     use crate::node::testing::newcomer;
 
     fn four_nodes() -> (ClusterState, BTreeSet<NodeName>) {

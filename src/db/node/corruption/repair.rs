@@ -14,18 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{ClusterState, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, sleep};
 
 use super::{CorruptReplica, RESTART_DELAY, RESTORE};
-use crate::cluster::{ClusterState, TransitionError};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::node::check::{ReplicaReport, ReplicaStatus};
 use crate::node::replicas::disk;
 use crate::raft::blocking::blocking;
 use crate::raft::types::{GroupId, ReplicaId};
-use crate::types::ShardId;
 
 /// Interval between repair rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_storage::engine;
 use tokio::time::{Instant, sleep};
 
 use crate::injected_bugs::{self, Bug};
@@ -12,7 +13,6 @@ use crate::node::Node;
 use crate::raft::Replica;
 use crate::raft::blocking::blocking;
 use crate::raft::types::GroupId;
-use crate::storage;
 
 /// Interval between two searches for suspected replicas.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ impl Node {
     }
 
     /// Verifies the replica's checksums at `kvstore.check.rate`. Ends early if the replica is erased.
-    async fn scrub(&self, replica: &Replica) -> storage::Result<()> {
+    async fn scrub(&self, replica: &Replica) -> engine::Result<()> {
         let Some(mut scrub) = replica.state().engine().scrub() else { return Ok(()) };
         while self.replica_with_id(replica.group(), replica.id()).is_ok() {
             let started = Instant::now();

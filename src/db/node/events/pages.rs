@@ -10,14 +10,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kvstore_core::command::Change;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Value, Version};
+use kvstore_storage::engine::Reader;
 use serde::{Deserialize, Serialize};
 
 use super::{Event, EventKind, merge_copies, retention};
-use crate::command::Change;
-use crate::error::Result;
 use crate::state_machine::record::{StoredDocument, document_key};
-use crate::storage::Reader;
-use crate::types::{Key, Value, Version};
 
 /// The number of pages of each kind.
 const PAGES: u64 = 16;
@@ -147,10 +147,11 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use kvstore_storage::util::time::ManualClock;
+
     use super::*;
     use crate::node::events::DeleteOutcome::{Complete, Failed, Interrupted};
     use crate::node::events::{EventQueue, range_deletes};
-    use crate::util::time::ManualClock;
 
     /// Appends all of `queued`, as the meta group would.
     fn append_all(ring: &mut PageRing, mut queued: &[Event]) {

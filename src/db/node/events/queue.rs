@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use kvstore_core::cluster::NodeName;
+use kvstore_storage::util::time::{Clock, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Event, EventKind, retention};
-use crate::cluster::NodeName;
-use crate::util::time::{Clock, Timestamp};
 
 /// Maximum number of queued events of each kind. Beyond that, `retention` chooses one to drop.
 const QUEUED_MAX: usize = 256;
@@ -95,8 +95,9 @@ impl EventQueue {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::util::time::ManualClock;
+
     use super::*;
-    use crate::util::time::ManualClock;
 
     fn queue() -> EventQueue {
         EventQueue::new("n1".into(), Arc::new(ManualClock::default()))

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::command::{Command, Outcome};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::pages::PageRing;
 use super::{Event, EventKind, merge_copies, range_deletes};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::command::{Command, Outcome};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::DiskPressure;
 use crate::raft::blocking::offload;

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-
-use super::{Event, EventKind};
-use crate::cluster::{
+use kvstore_core::cluster::{
     ClusterState, HistoryCatalog, HistoryPolicy, IndexCatalog, IndexDefinition, KeyPattern,
     NodeLifecycle, NodeName, Quota, QuotaCatalog,
 };
+
+use super::{Event, EventKind};
 
 /// Returns the events that turn `before` into `after`.
 pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterState) -> Vec<Event> {
@@ -135,8 +135,9 @@ fn quota_events(before: &QuotaCatalog, after: &QuotaCatalog) -> Vec<Event> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use kvstore_core::cluster::{Capability, Settings, SplitPreference};
+
     use super::*;
-    use crate::cluster::{Capability, Settings, SplitPreference};
     use crate::node::testing::newcomer;
 
     #[test]

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use kvstore_core::cluster::{Capability, VersionGate as _};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -33,7 +34,6 @@ use self::silence::Silences;
 use self::suspicions::{HINT_DURATION_MIN, Suspicions};
 use super::Node;
 use super::leader_placement::{Fitness, placement_position};
-use crate::cluster::{Capability, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::Replica;
 use crate::raft::types::NodeName;

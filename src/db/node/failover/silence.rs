@@ -17,13 +17,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
+use kvstore_net::peers::transport::Lane;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::suspicions::DAMPING_PERIOD;
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::node::coalesced_heartbeats::HEARTBEATS_PER_TIMEOUT;
-use crate::peers::transport::Lane;
 use crate::raft::Replica;
 use crate::raft::types::{NodeName, next_heartbeat};
 

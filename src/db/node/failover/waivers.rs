@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
 
 use super::messages::{GroupTerm, WAIVE, WaiverResponse};
-use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::node::Node;
 use crate::raft::types::{NodeName, next_heartbeat};
 

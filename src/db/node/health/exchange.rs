@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::ClusterState;
+use kvstore_net::peers::transport::Lane;
 use tokio::time::Instant;
 
 use super::Node;
 use super::history::LONG_DELAY;
 use super::throughput::detect_overload;
-use crate::cluster::ClusterState;
-use crate::peers::transport::Lane;
 use crate::raft::health::{HealthReport, REPORT_TTL};
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::{GroupId, NodeName, spawn};

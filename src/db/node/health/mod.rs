@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
 use tokio::time::Instant;
 
 pub(super) use self::connectivity::LinkMonitor;
@@ -33,7 +34,6 @@ use self::detector::Detector;
 use self::meters::Meters;
 use self::probes::ProbeCounts;
 use super::Node;
-use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::health::{Connectivity, Degradation, LinkHealth, NodeHealth};
 use crate::raft::types::{NodeName, next_heartbeat};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 
-use crate::telemetry::Timings;
+use kvstore_core::telemetry::Timings;
 
 /// The outcomes of all health requests to one peer.
 #[derive(Default)]

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{pending, select_ok, try_join_all};
+use kvstore_net::peers::transport::{Failure, Lane};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connectivity::THROUGHPUT_FLOOR;
 use super::link::ROUND_TRIP_FLOOR;
 use super::{Node, SAMPLE_INTERVAL};
-use crate::peers::transport::{Failure, Lane};
 use crate::raft::ask::AskKind;
 use crate::raft::message::{Envelope, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};

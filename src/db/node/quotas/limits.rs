@@ -1,7 +1,8 @@
 //! Compares a tenant's usage with its quota.
 
-use crate::cluster::Quota;
-use crate::command::QuotaMark;
+use kvstore_core::cluster::Quota;
+use kvstore_core::command::QuotaMark;
+
 use crate::state_machine::quotas::rows::TenantRow;
 
 /// The share of a limit from which a tenant is filling.

@@ -5,6 +5,7 @@ mod limits;
 mod watchlist;
 
 use bytes::Bytes;
+use kvstore_core::error::{Error, Reason, Result};
 use parking_lot::MutexGuard;
 use prost::Message;
 
@@ -13,7 +14,6 @@ pub use self::watchlist::TenantCounts;
 pub(crate) use self::watchlist::{Verdict, Watchlist};
 use super::Node;
 use super::peer_rpc::{Encoding, PeerRpc};
-use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
 
 const RPC: PeerRpc<TenantReport, ReportReceipt> =

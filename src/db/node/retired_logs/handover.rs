@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::cluster::{ChangePosition, ClusterState, NodeLifecycle, NodeName};
+use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
 use super::Passes;
 use super::messages::{INVENTORY, Inventory};
 use super::reads::peer_timeout;
-use crate::cluster::{ChangePosition, ClusterState, NodeLifecycle, NodeName};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
-use crate::types::ShardId;
 
 /// A leaving holder is released after this many election timeouts, even if no node took its logs.
 const HANDOVER_TIMEOUTS: u32 = 300;

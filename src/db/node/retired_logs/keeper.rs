@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvstore_core::cluster::{ChangePosition, ClusterState, Epoch};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::Durability;
 use tokio::time::{Instant, timeout};
 
 use super::messages::{Availability, ReadRequest};
 use super::reads::{PAGE_BYTES, read_anywhere};
 use super::{Passes, handover};
-use crate::cluster::{ChangePosition, ClusterState, Epoch};
-use crate::error::{Error, Reason, Result};
 use crate::node::{Node, is_engine_of};
 use crate::raft::DiskPressure;
 use crate::raft::blocking::{blocking, offload};
 use crate::raft::types::GroupId;
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::log_copy::changes_batch;
-use crate::storage::Durability;
-use crate::types::ShardId;
 
 /// A log is abandoned if all holders respond for this many election timeouts, and only lagging replicas
 /// remain. Their group has then lost its quorum.

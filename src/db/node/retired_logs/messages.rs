@@ -1,12 +1,12 @@
 //! The peer messages for retired logs, from cluster version 6.
 
 use bytes::Bytes;
+use kvstore_core::cluster::ChangePosition;
+use kvstore_core::types::ShardId;
 use prost::{Enumeration, Message};
 
-use crate::cluster::ChangePosition;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
-use crate::types::ShardId;
 
 pub(super) const READ: PeerRpc<ReadRequest, ReadResponse> =
     PeerRpc::new(AskKind::RetiredLog, Encoding::PROTOBUF, Encoding::PROTOBUF);

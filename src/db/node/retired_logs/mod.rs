@@ -33,18 +33,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join3;
+use kvstore_core::cluster::{ClusterState, NodeName};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::Environment;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use self::store::LogCopies;
 use super::Node;
-use crate::cluster::{ClusterState, NodeName};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::GroupId;
-use crate::storage::Environment;
-use crate::types::ShardId;
 
 /// Maximum number of concurrent local reads, each of which may hold the largest change.
 const READS_MAX: usize = 2;
@@ -110,8 +110,9 @@ impl Node {
     /// True if the engine `name` is a copy of an unexpired log, and has only change log rows.
     #[cfg(any(test, feature = "simulation"))]
     pub fn is_retained_log(&self, state: &ClusterState, name: &str) -> bool {
+        use kvstore_storage::engine::{Direction, KeyRange};
+
         use crate::state_machine::{log_copy, record};
-        use crate::storage::{Direction, KeyRange};
 
         let shard = log_copy::shard_of_engine(name).filter(|it| state.retired_log(*it).is_some());
         let Some(copy) = shard.and_then(|it| self.retired_logs.copies.get(it)) else {

@@ -7,20 +7,20 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use kvstore_core::cluster::{ChangePosition, ClusterState, NodeName};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::Reader;
+use kvstore_storage::util::caching::without_caching;
 use tokio::time::{Instant, timeout};
 
 use super::messages::{Availability, READ, ReadRequest, ReadResponse};
-use crate::cluster::{ChangePosition, ClusterState, NodeName};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::raft::blocking::offload;
 use crate::raft::types::GroupId;
 use crate::state_machine::log_copy::{position_before, tail_bounds};
 use crate::state_machine::{Changes, read_changes};
-use crate::storage::Reader;
-use crate::types::ShardId;
-use crate::util::caching::without_caching;
 
 /// A response ends once it has this many bytes. Its last row may exceed the limit.
 pub(super) const PAGE_BYTES: usize = 1 << 20;

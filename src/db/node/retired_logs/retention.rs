@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvstore_core::cluster::ClusterState;
 use tokio::time::Instant;
 
 use super::Passes;
-use crate::cluster::ClusterState;
 use crate::node::Node;
 
 /// How often the age is stored during the history time.

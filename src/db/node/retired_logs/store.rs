@@ -5,15 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kvstore_core::cluster::ChangePosition;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::{Durability, Environment, KeyRange, StorageEngine};
 use parking_lot::Mutex;
 
-use crate::cluster::ChangePosition;
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::log_copy::{bounds_batch, end_position, engine_name, shard_of_engine};
-use crate::storage::{Durability, Environment, KeyRange, StorageEngine};
-use crate::types::ShardId;
 
 /// A complete and durable copy.
 #[derive(Clone)]

@@ -33,6 +33,12 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::IndexCatalog;
+use kvstore_core::command::{Change, Command, encode_proposal};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::ticket::{Ticket, ticket};
+use kvstore_net::peers::transport::IN_FLIGHT_BYTES_MAX;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -40,18 +46,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::redirect::{Redirect, retired};
 use super::window::Allowance;
-use crate::cluster::IndexCatalog;
-use crate::command::{Change, Command, encode_proposal};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::message::Reply;
 use crate::raft::queued::{Budget, Origin, QueuedCommands, size_bytes, unknown};
 use crate::raft::replica::{Replica, StandaloneWriter};
 use crate::raft::write_order::{SequencesInBatch, Turn};
 use crate::state_machine::indexes::cost::BATCHED_BYTES_MAX;
-use crate::ticket::{Ticket, ticket};
-use crate::util::time::Timestamp;
 
 /// Maximum number of in-flight entries that this node may have per group.
 pub(super) const IN_FLIGHT_MAX: u32 = 4;

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::error::Result;
+use kvstore_core::telemetry::traces::{TraceContext, current};
+use kvstore_net::peers::transport::{Failure, Lane};
+use kvstore_storage::engine::StorageEngine;
 
 use super::{ActiveRoute, ShardRoute};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::{Failure, Lane};
 use crate::raft::delivery::PeerLane;
 use crate::raft::health::LinkFault;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::{Leader, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName};
-use crate::storage::StorageEngine;
-use crate::telemetry::traces::{TraceContext, current};
 
 /// How long the first attempt of a forwarded read waits for a response, in election timeouts. A
 /// partitioned leader is replaced within two election timeouts.

@@ -8,15 +8,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{KeyGroups, placement_hash, slice_of};
+use kvstore_core::command::{Change, Command};
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::types::Key;
 use tokio::time::{Instant, sleep};
 
 use super::ShardRoute;
-use crate::cluster::{KeyGroups, placement_hash, slice_of};
-use crate::command::{Change, Command};
-use crate::error::{Error, Reason};
 use crate::raft::queued::{Origin, QueuedCommands};
 use crate::raft::types::spawn;
-use crate::types::Key;
 
 /// Interval between two checks for batches in flight.
 const IN_FLIGHT_POLL: Duration = Duration::from_millis(1);

@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_net::peers::transport::Lane;
 use tokio::time::sleep;
 
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Lane;
 use crate::raft::delivery::TRANSFER_MAX;
 use crate::raft::replica::RETRY_PAUSE;
 use crate::raft::types::NodeName;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::{Change, Command, Outcome, Split};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ShardRoute;
-use crate::command::{Change, Command, Outcome, Split};
-use crate::error::{Error, Reason, Result};
 use crate::raft::replica::RETRY_PAUSE;
 
 /// The pause before resending rows to an overloaded leader or a full disk. Leaders query their free

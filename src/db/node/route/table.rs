@@ -16,6 +16,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use kvstore_core::cluster::{
+    Capability, ClusterState, ShardGroups, SwitchRecord, VersionGate as _,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -23,13 +28,10 @@ use super::ShardRoute;
 use super::append_only::{AppendOnlyMap, PerGeneration};
 use super::pacer::Pacers;
 use super::redirect::{Handover, Redirect};
-use crate::cluster::{Capability, ClusterState, ShardGroups, SwitchRecord, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::health::HealthTable;
 use crate::raft::replica::{ReadScheduler, Settings};
 use crate::raft::types::GroupId;
-use crate::types::ShardId;
 
 /// The layouts of one cluster state.
 #[derive(Clone, Copy, PartialEq, Eq)]

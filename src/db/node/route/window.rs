@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::Error;
+use kvstore_net::peers::transport::IN_FLIGHT_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::queued::{QueuedCommands, SizeClass};
 use crate::raft::types::GroupId;
 

@@ -7,6 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use kvstore_core::command::{Outcome, Proposal, encode_proposal};
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::telemetry::EntryTimings;
+use kvstore_core::telemetry::traces::TraceContext;
+use kvstore_net::peers::transport::{Failure, Lane};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::forwarding::into_messages;
@@ -14,9 +19,6 @@ use super::pacer::Pacer;
 use super::redirect::retired;
 use super::window::{RECHECK_INTERVAL, Reservation};
 use super::{ActiveRoute, ShardRoute, Target};
-use crate::command::{Outcome, Proposal, encode_proposal};
-use crate::error::{Error, Reason};
-use crate::peers::transport::{Failure, Lane};
 use crate::raft::delivery::{PeerLane, TRANSFER_MAX};
 use crate::raft::message::{ASKS_FOR_STAGES, Rejection, Reply, Request, rejection_for};
 use crate::raft::queued::{
@@ -25,8 +27,6 @@ use crate::raft::queued::{
 use crate::raft::replica::{AppendFailure, RETRY_PAUSE, Replica};
 use crate::raft::state::long_entries;
 use crate::raft::types::{GroupId, NodeName, Outcomes, spawn};
-use crate::telemetry::EntryTimings;
-use crate::telemetry::traces::TraceContext;
 
 /// The retry delay suggested to clients when the leader is overloaded.
 const RETRY_AFTER: Duration = Duration::from_millis(50);

@@ -8,9 +8,8 @@
 
 use std::time::Duration;
 
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::util::time::Timestamp;
 
 /// Smaller differences are treated as ordinary clock skew.
 pub(super) const SKEW_MAX: Duration = Duration::from_secs(2);

@@ -1,7 +1,8 @@
 //! Pins the on-disk format of `clocks.json`.
 
+use kvstore_storage::util::fs::{MemoryFileSystem, read_file, replace_twice};
+
 use super::*;
-use crate::util::fs::{MemoryFileSystem, read_file, replace_twice};
 
 /// A file of release 0.3.0. Do not edit it, because later releases must read these bytes.
 const TEXT: &str = r#"{"version":1,"cluster":"00000000-0000-0000-0000-000000000007","peers_can_sync":true,"wall":1800000000000,"shards":{"2":{"stamp":100,"time":200,"guess":300},"16":{"stamp":400,"time":500,"guess":18446744073709551615}}}"#;

@@ -18,11 +18,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::{Degradation, HealthSample, NodeHealth};
 use crate::raft::ask::AskKind;
 use crate::raft::types::NodeName;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum number of links in one report.
 pub(crate) const REPORTED_LINKS_MAX: usize = 256;

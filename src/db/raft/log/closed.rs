@@ -13,17 +13,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::error;
+use kvstore_storage::engine::{self, Error};
+use kvstore_storage::util::fs::{DirLock, FileSystem, Operation};
+use kvstore_storage::wal::{self, Owner, RecordRef, TornTail, Wal};
 use openraft::EntryPayload;
 
 use super::index::Index;
 use super::record::{Record, decode_entries};
 use super::replay::Replay;
 use super::{corruption_error, replay};
-use crate::error;
 use crate::raft::types::{Entry, GroupId, LogId, Membership, ReplicaId};
-use crate::storage::{self, Error};
-use crate::util::fs::{DirLock, FileSystem, Operation};
-use crate::wal::{self, Owner, RecordRef, TornTail, Wal};
 
 /// The verified and indexed Raft log of a stopped node, opened read-only.
 pub struct ClosedLog {
@@ -57,7 +57,7 @@ impl ClosedLog {
     ///
     /// [`Error::Locked`] if a process has the log open; [`Error::Corruption`] with the file and
     /// offset.
-    pub fn open(fs: Arc<dyn FileSystem>, directory: PathBuf) -> storage::Result<Self> {
+    pub fn open(fs: Arc<dyn FileSystem>, directory: PathBuf) -> engine::Result<Self> {
         let mut log = Self::open_prefix(fs, directory)?;
         log.corruption.take().map_or(Ok(log), Err)
     }
@@ -66,7 +66,7 @@ impl ClosedLog {
     pub(in crate::raft) fn open_prefix(
         fs: Arc<dyn FileSystem>,
         directory: PathBuf,
-    ) -> storage::Result<Self> {
+    ) -> engine::Result<Self> {
         let lock = fs.lock_to_read(&directory).map_err(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => Error::Locked { path: directory.clone() },
             _ => Error::io(Operation::Lock, &directory, error),
@@ -223,13 +223,13 @@ impl ClosedGroup {
 mod tests {
     use std::collections::BTreeSet;
 
+    use kvstore_storage::wal::Position;
     use openraft::entry::RaftEntry as _;
 
     use super::*;
     use crate::raft::log::record::HardState;
     use crate::raft::log::tests::{entry, id};
     use crate::raft::types::NodeName;
-    use crate::wal::Position;
 
     fn members(configurations: &[&[ReplicaId]]) -> Membership {
         let voters: Vec<BTreeSet<_>> =

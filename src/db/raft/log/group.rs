@@ -1,7 +1,7 @@
 //! One group's Raft log: the write path, and the metadata that is kept in memory.
 //!
 //! Every write is a record that is appended to the WAL under the group's lock, so the records and
-//! the in-memory state change in the same order. Only [`Wal::append`](crate::wal::Wal::append) may
+//! the in-memory state change in the same order. Only [`Wal::append`](kvstore_storage::wal::Wal::append) may
 //! block on the disk while the lock is held (the [parent module](super) explains when). A caller
 //! that needs a record to be durable waits for a callback after releasing the lock.
 
@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kvstore_storage::wal::{self, Kind, Level, Owner, Position};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -23,7 +24,6 @@ use super::tail::Tail;
 use super::{Shared, durable_level, io_error};
 use crate::raft::blocking::lock_beside_io;
 use crate::raft::types::{Entry, GroupId, LogId, Vote};
-use crate::wal::{self, Kind, Level, Owner, Position};
 
 /// A handle to one group's Raft log. Clones share the same log.
 #[derive(Debug, Clone)]

@@ -15,8 +15,9 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use kvstore_storage::wal::Position;
+
 use crate::raft::types::{LeaderId, LogId};
-use crate::wal::Position;
 
 /// The location of one WAL record that holds log entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

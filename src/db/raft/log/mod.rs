@@ -100,13 +100,15 @@ mod tail;
 pub(super) mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::{fmt, io};
 
 use bytes::Bytes;
+use kvstore_core::command::{Change, decode_proposal};
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::wal::{self, Background, Level, Owner, Position, RecordRef, Wal};
 use openraft::EntryPayload;
 use parking_lot::RwLock;
 
@@ -118,10 +120,7 @@ pub use self::read::READ_BYTES_MAX;
 use self::record::{Record, decode, is_known};
 use self::replay::Replay;
 use super::types::{Entry, GroupId};
-use crate::command::{Change, decode_proposal};
 use crate::injected_bugs::{self, Bug};
-use crate::util::fs::FileSystem;
-use crate::wal::{self, Background, Level, Owner, Position, RecordRef, Wal};
 
 /// Settings of a log.
 #[derive(Debug, Clone)]

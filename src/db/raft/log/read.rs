@@ -10,6 +10,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use kvstore_storage::wal::{self, Position};
 
 use super::group::GroupLog;
 use super::record::{ENTRIES, RECORD_ENTRIES_MAX, decode_entries};
@@ -17,7 +18,6 @@ use super::{corruption_error, io_error};
 use crate::raft::blocking::blocking;
 use crate::raft::encoding::entry_bytes;
 use crate::raft::types::Entry;
-use crate::wal::{self, Position};
 
 /// Maximum bytes of entries per read for a follower or the state machine. A single entry may exceed
 /// this.
@@ -266,10 +266,11 @@ impl Iterator for Steps {
 mod tests {
     use std::sync::Arc;
 
+    use kvstore_storage::util::fs::sim::SimFileSystem;
+
     use super::*;
     use crate::raft::log::tests::{append, entry, now, opened};
     use crate::raft::log::{GroupId, LogStore};
-    use crate::util::fs::sim::SimFileSystem;
 
     const GROUP: GroupId = GroupId(1);
 

@@ -21,14 +21,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+use kvstore_storage::wal::Kind;
 
 use crate::raft::encoding::{
     entry_bytes, put_entry, put_maybe_log_id, put_vote, read_bool, read_entry, read_maybe_log_id,
     read_vote,
 };
 use crate::raft::types::{Entry, LogId, Vote};
-use crate::util::coding::{Cursor, put_varint};
-use crate::wal::Kind;
 
 pub(super) const ENTRIES: Kind = Kind(16);
 pub(super) const STATE: Kind = Kind(17);
@@ -167,13 +167,13 @@ fn decode_truncate(body: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::command::Proposal;
     use openraft::EntryPayload;
     use openraft::entry::RaftEntry as _;
     use openraft::vote::RaftLeaderId as _;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::command::Proposal;
     use crate::raft::types::LeaderId;
 
     fn id(term: u64, index: u64) -> LogId {

@@ -7,10 +7,11 @@
 
 use std::ops::Range;
 
+use kvstore_storage::wal::Position;
+
 use super::index::Index;
 use super::record::{HardState, Record};
 use crate::raft::types::Entry;
-use crate::wal::Position;
 
 /// A group's state according to the records replayed so far.
 #[derive(Debug, Default)]

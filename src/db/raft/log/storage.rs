@@ -6,8 +6,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
-use futures::Stream;
-use futures::stream;
+use futures::{Stream, stream};
 use openraft::errors::LeaderChanged;
 use openraft::storage::{
     IOFlushed, LeaderBoundedStreamError, LeaderBoundedStreamResult, LogState, RaftLogReader,
@@ -166,7 +165,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         };
 
         let group = Arc::clone(&self.group);
-        let flushed = move |outcome: crate::wal::Result<()>| {
+        let flushed = move |outcome: kvstore_storage::wal::Result<()>| {
             if let (Ok(()), Some(last)) = (&outcome, last_index) {
                 group.flushes.note(last);
             }

@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use kvstore_core::command::Proposal;
 use openraft::EntryPayload;
 
-use crate::command::Proposal;
 use crate::raft::encoding::entry_bytes;
 use crate::raft::types::Entry;
 

@@ -22,11 +22,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kvstore_storage::engine::{Reader, StorageEngine};
+use kvstore_storage::util::blocking::without_disk;
+
 use self::parallel::{PERMITS, read_all};
 use self::recorder::MissRecorder;
 use super::blocking::blocking;
-use crate::storage::{Reader, StorageEngine};
-use crate::util::blocking::without_disk;
 
 /// The longest chain of dependent reads: a lease, its reference, its members, their documents, and
 /// their reverse index rows.

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kvstore_storage::engine::Reader;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
 use super::BLOCK_BYTES;
 use super::recorder::MissedRead;
 use crate::raft::blocking::{DISK_READS_MAX, spawn_disk_read};
-use crate::storage::Reader;
 
 /// Maximum number of helpers in the process, which leaves half of the pool to clients' reads.
 pub(super) const HELPERS_MAX: usize = DISK_READS_MAX / 2;

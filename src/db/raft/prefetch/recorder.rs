@@ -3,11 +3,10 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kvstore_storage::engine::{Direction, EntryRef, Error, KeyRange, Reader, Result, Scan};
+use kvstore_storage::util::blocking::without_disk;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
-
-use crate::storage::{Direction, EntryRef, Error, KeyRange, Reader, Result, Scan};
-use crate::util::blocking::without_disk;
-use crate::util::time::Timestamp;
 
 /// A read that needs the disk.
 #[derive(Clone, PartialEq, Eq, Hash)]

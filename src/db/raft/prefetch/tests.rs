@@ -3,14 +3,14 @@
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
+use kvstore_storage::engine::{Direction, EntryRef, Error, KeyRange, Result, Scan};
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
 use super::parallel::HELPERS_MAX;
 use super::recorder::MissedRead;
 use super::*;
-use crate::storage::{Direction, EntryRef, Error, KeyRange, Result, Scan};
-use crate::util::time::Timestamp;
 
 /// A reader whose reads wait until `width` of them run at once, and then fail.
 #[derive(Default)]

@@ -16,11 +16,11 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use kvstore_net::peers::transport::{Lane, Transport};
 use uuid::Uuid;
 
 use super::quorum::LeadershipClaim;
 use super::{Leader, Replica};
-use crate::peers::transport::{Lane, Transport};
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId, Vote};
 

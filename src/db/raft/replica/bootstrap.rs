@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Reason, Result};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
 
 use super::{Replica, StartMode};
-use crate::error::{Error, Reason, Result};
 use crate::raft::types::{Entry, LeaderId, LogId, Membership, NodeName, ReplicaId};
 
 impl Replica {

@@ -28,23 +28,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kvstore_core::command::{Change, Command};
+use kvstore_core::ticket::ticket;
+use kvstore_net::peers::transport::Lane;
+use kvstore_storage::engine::Reader;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+use kvstore_storage::util::time::Timestamp;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::quorum::is_majority;
 use super::{Leader, RETRY_PAUSE, Replica, Settings, StandaloneWriter};
-use crate::command::{Change, Command};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Lane;
 use crate::raft::ask::AskKind;
 use crate::raft::clock::ClockReading;
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::queued::{Origin, QueuedCommands};
 use crate::raft::types::{LeaderId, Membership, NodeName, ReplicaId};
-use crate::storage::Reader;
-use crate::ticket::ticket;
-use crate::util::coding::{Cursor, put_varint};
-use crate::util::time::Timestamp;
 
 /// First byte of a request, which distinguishes it from the other protocols over `Request::Ask`.
 const KIND: u8 = AskKind::Clock as u8;

@@ -5,17 +5,17 @@
 //! Raft leader does a dry run only if the disk could not hold the largest possible entry. It first
 //! waits until all earlier entries are applied, so that the dry run is exact.
 
+use kvstore_core::command::{Change, Command, TxnStep};
+use kvstore_core::error::Error;
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::timeout;
 
 use super::Replica;
-use crate::command::{Change, Command, TxnStep};
-use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::disk_reservation::Reservation;
 use crate::raft::queued::{QueuedCommands, RETRY_AFTER};
 use crate::state_machine::disk_cost::{RewriteCost, may_rewrite};
-use crate::util::time::Timestamp;
 
 /// Rejecting a command changes the cost of later commands, so the entry is executed again. After
 /// this many executions, all remaining rewrites are rejected as overload.

@@ -9,12 +9,12 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::{Command, decode_proposal};
+use kvstore_core::error::{Error, Reason, Result};
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::command::{Command, decode_proposal};
-use crate::error::{Error, Reason, Result};
 use crate::raft::DiskPressure;
 use crate::raft::copy_space::carries_rows;
 use crate::raft::disk_space::DISK_BYTES_PER_BYTE;

@@ -10,12 +10,12 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
 use openraft::ServerState;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::error::{Error, Reason, Result};
 use crate::raft::message::{Rejection, Reply};
 use crate::raft::types::{LeaderId, NodeName, ReplicaId};
 

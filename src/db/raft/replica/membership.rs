@@ -25,13 +25,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError};
 use openraft::raft::Precondition;
 use tokio::time::timeout;
 
 use super::{APPEND_ENTRIES_MAX, Replica};
-use crate::error::{Error, Reason, Result};
 use crate::raft::types::{LogId, Membership, NodeName, ReplicaId, StoredMembership, TypeConfig};
 
 /// How long to wait for a membership change to commit, in election timeouts.

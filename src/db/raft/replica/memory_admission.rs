@@ -5,14 +5,15 @@
 //! space (`disk_admission.rs`), all earlier entries are applied first, so the state cannot change
 //! between the dry run and the real one.
 
+use kvstore_core::command::Outcome;
+use kvstore_core::error::Error;
+use kvstore_storage::util::time::Timestamp;
+
 use super::Replica;
 use super::disk_admission::{PASSES_MAX, flatten, reject, remove_commands};
-use crate::command::Outcome;
-use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::queued::{QueuedCommands, RETRY_AFTER};
 use crate::state_machine::memory::{MemoryOverflow, is_rejectable, may_exceed};
-use crate::util::time::Timestamp;
 
 impl Replica {
     /// True if `commands` must pass [`Self::reject_beyond_memory`].

@@ -96,6 +96,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::{Reader, StorageEngine};
+use kvstore_storage::util::time::Timestamp;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::{Raft, RaftMetrics, ServerState};
@@ -119,7 +122,6 @@ pub use self::settings::Settings;
 pub(crate) use self::standalone::{PendingEntry, StandaloneState, StandaloneWriter};
 pub use self::status::Status;
 pub(crate) use self::writes::AppendFailure;
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{LeaderClockState, is_due};
@@ -132,8 +134,6 @@ use crate::raft::network::{AnnouncedCommit, Network};
 use crate::raft::snapshot_transfers::SnapshotTransfers;
 use crate::raft::state::{ReplicaState, StateMachine};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
-use crate::storage::{Reader, StorageEngine};
-use crate::util::time::Timestamp;
 
 /// Delay before retrying a command or read that found no leader.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);

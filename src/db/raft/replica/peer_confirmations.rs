@@ -15,6 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use kvstore_core::telemetry::ReplicaMetrics;
+use kvstore_net::peers::transport::Transport;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -23,9 +25,7 @@ use super::quorum::HEDGE_DELAY;
 use super::read_scheduler::ReadSlot;
 use super::{Replica, Settings};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Transport;
 use crate::raft::types::{GroupId, NodeName, ReplicaId};
-use crate::telemetry::ReplicaMetrics;
 
 /// How long the round-trip time of an unused peer is kept. A slow voter then gets another chance.
 const PEER_RETENTION: Duration = Duration::from_secs(10);

@@ -35,12 +35,12 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use kvstore_net::peers::transport::Lane;
 use openraft::ServerState;
 use tokio::time::sleep;
 
 use super::Replica;
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Lane;
 use crate::raft::message::{Reply, Request};
 use crate::raft::types::{
     LeaderId, LogId, Membership, NodeName, ReplicaId, StoredMembership, Vote,

@@ -8,11 +8,11 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use kvstore_core::error::{Error, Reason, Result};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::{ReadScheduler, Replica};
-use crate::error::{Error, Reason, Result};
 use crate::raft::types::LogId;
 
 /// The entry that must be applied before a read is served, or `None` if nothing was ever committed.

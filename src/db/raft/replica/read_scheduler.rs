@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use kvstore_net::peers::transport::{Failure, Transport};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -29,7 +30,6 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use super::batched_reads::BATCH_TIMEOUT;
 use super::peer_confirmations::PeerConfirmations;
 use super::{Replica, Settings};
-use crate::peers::transport::{Failure, Transport};
 use crate::raft::types::{GroupId, LogId, NodeName, spawn};
 
 /// Maximum number of reads that wait for the next round.

@@ -8,6 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::peers::transport::Lane;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::linearizable_read::LinearizerOption;
@@ -18,9 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::leadership::Leader;
 use super::read_rounds::ReadIndex;
 use super::{Consensus, RETRY_PAUSE, Replica};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Lane;
 use crate::raft::message::{Rejection, Reply, Request};
 use crate::raft::types::{LeaderId, LogId, ReplicaId};
 

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::ReplicaMetrics;
+use kvstore_net::peers::transport::{Lane, Transport};
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::Clock;
+use kvstore_storage::wal::Level;
 use openraft::{Config, SnapshotPolicy};
 use uuid::Uuid;
 
 use super::APPEND_ENTRIES_MAX;
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::{Lane, Transport};
 use crate::raft::committer::Committers;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::queued::Budget;
 use crate::raft::types::NodeName;
-use crate::telemetry::ReplicaMetrics;
-use crate::util::fs::FileSystem;
-use crate::util::time::Clock;
-use crate::wal::Level;
 
 /// How long a command or read waits for a leader, in election timeouts.
 const LEADER_WAIT_TIMEOUTS: u32 = 4;

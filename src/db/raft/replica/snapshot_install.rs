@@ -11,10 +11,10 @@
 use std::future::pending;
 use std::path::Path;
 
+use kvstore_core::error::Reason;
 use openraft::errors::RaftError;
 
 use super::{OpenRaft, Replica};
-use crate::error::Reason;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::message::{Rejection, Reply};

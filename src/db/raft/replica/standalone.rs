@@ -30,6 +30,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvstore_core::cluster::IndexCatalog;
+use kvstore_core::command::{Outcome, encode_proposal_with};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::EntryTimings;
+use kvstore_storage::engine::StorageEngine;
+use kvstore_storage::util::fs::is_disk_full;
+use kvstore_storage::util::time::Timestamp;
+use kvstore_storage::wal::{Level, Position};
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, ServerState};
@@ -37,9 +45,6 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::{Consensus, Metrics, Replica, ServerMetrics, Settings};
-use crate::cluster::IndexCatalog;
-use crate::command::{Outcome, encode_proposal_with};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::{Committers, Item};
 use crate::raft::disk_reservation::Reservation;
@@ -52,12 +57,7 @@ use crate::raft::types::{
     Entry, GroupId, LeaderId, LogId, Membership, Outcomes, ReplicaId, StoredMembership, Vote,
 };
 use crate::raft::wakeups::WakeupBatch;
-use crate::storage::StorageEngine;
-use crate::telemetry::EntryTimings;
 use crate::test_mode::is_unit_test;
-use crate::util::fs::is_disk_full;
-use crate::util::time::Timestamp;
-use crate::wal::{Level, Position};
 
 /// Maximum number of retries when an entry cannot be applied because the disk is full. Retries
 /// happen twice a second, and the group fails after the last retry.

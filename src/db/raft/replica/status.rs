@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use kvstore_net::peers::TransferStatus;
 use openraft::ServerState;
 use openraft::errors::Fatal;
 
 use super::{Consensus, Metrics, Replica};
-use crate::peers::TransferStatus;
 use crate::raft::types::{GroupId, LogId, NodeName, ReplicaId};
 
 /// The status of a group, as seen by one of its replicas.

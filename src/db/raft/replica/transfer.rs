@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{sleep, timeout};
 
 use super::leadership::Leader;
 use super::{APPEND_ENTRIES_MAX, OpenRaft, RETRY_PAUSE, Replica};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{NodeName, ReplicaId};
 

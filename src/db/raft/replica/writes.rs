@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::command::encode_proposal_with;
+use kvstore_core::telemetry::EntryTimings;
+use kvstore_storage::util::time::Timestamp;
 use openraft::errors::ClientWriteError;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::command::encode_proposal_with;
 use crate::raft::queued::QueuedCommands;
 use crate::raft::responder::{EntryResult, Responder};
 use crate::raft::types::Outcomes;
-use crate::telemetry::EntryTimings;
-use crate::util::time::Timestamp;
 
 /// The reason why proposing a log entry returned no command outcomes.
 pub(crate) enum AppendFailure {

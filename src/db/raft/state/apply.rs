@@ -18,6 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::{Stream, StreamExt as _};
+use kvstore_core::command::{Command, EntryRules, Outcome};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::{self, Durability, WriteBatch};
+use kvstore_storage::util::time::Timestamp;
 use openraft::EntryPayload;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 
@@ -31,8 +35,6 @@ use super::large_entries::{DryRun, LargeEntry};
 use super::lookahead::Lookahead;
 use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
 use super::{ReplicaState, long_entries, rows, to_io};
-use crate::command::{Command, EntryRules, Outcome};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::disk_cost::RewriteCost;
 use crate::state_machine::memory::MemoryPlan;
@@ -41,8 +43,6 @@ use crate::state_machine::speculation::speculate;
 use crate::state_machine::{
     EntryEffect, ReadFailure, ShardHeader, apply_entry_with, write_too_large,
 };
-use crate::storage::{self, Durability, WriteBatch};
-use crate::util::time::Timestamp;
 
 /// Maximum number of log entries that the state machine reads and applies as one chunk.
 const CHUNK_ENTRIES_MAX: usize = 256;
@@ -388,7 +388,7 @@ impl ReplicaState {
         staged: &StagedBatch,
         bytes: usize,
         last: LogId,
-        write: impl FnOnce() -> storage::Result<()>,
+        write: impl FnOnce() -> engine::Result<()>,
     ) -> Result<()> {
         let progress = generation.progress.lock();
         let applied = progress.applied.last_log_id;

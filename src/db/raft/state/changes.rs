@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::{KeyRange, Operation, Reader, WriteBatch};
 use parking_lot::Mutex;
 
 use super::{ReplicaState, rows};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::expired_rows;
 use crate::state_machine::row_kinds::is_copied;
-use crate::storage::{KeyRange, Operation, Reader, WriteBatch};
 
 /// Maximum memory for the changed keys of all replicas of a node. If the limit is exceeded, the
 /// attempt fails.

@@ -8,16 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use kvstore_core::command::{EntryRules, decode_proposal};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::lsm::ClosedEngine;
+use kvstore_storage::engine::{Reader, WriteBatch};
 use openraft::EntryPayload;
 
 use super::{engine_name, is_engine_of, rows};
-use crate::command::{EntryRules, decode_proposal};
-use crate::error::{Error, Reason, Result};
 use crate::raft::log::{ClosedGroup, ClosedLog};
 use crate::raft::types::{Entry, GroupId, ReplicaId, StoredMembership};
 use crate::state_machine::{ShardHeader, apply_entry};
-use crate::storage::lsm::ClosedEngine;
-use crate::storage::{Reader, WriteBatch};
 
 /// The findings of [`catch_up`], by engine name.
 #[derive(Debug, Default)]

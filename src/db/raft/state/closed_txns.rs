@@ -3,15 +3,16 @@
 //! A transaction is acknowledged once its primary shard has committed it. After a crash, its writes
 //! in the other shards may therefore still be write intents.
 
+use kvstore_core::command::EntryRules;
+use kvstore_core::error::Result;
+use kvstore_storage::engine::Reader as _;
+use kvstore_storage::engine::lsm::ClosedEngine;
+use kvstore_storage::util::time::Timestamp;
+
 use super::{CatchUpReport, is_engine_of};
-use crate::command::EntryRules;
-use crate::error::Result;
 use crate::raft::types::GroupId;
 use crate::state_machine::locks::{Verdict, decision_of, prepared_before};
 use crate::state_machine::{ShardHeader, apply_entry};
-use crate::storage::Reader as _;
-use crate::storage::lsm::ClosedEngine;
-use crate::util::time::Timestamp;
 
 /// Applies the write intents in `engines[participant]` whose commit decision is in another engine.
 /// Returns the number of prepared transactions for which this node has no decision.
@@ -47,16 +48,17 @@ pub fn finish_committed(
 mod tests {
     use std::sync::Arc;
 
-    use super::*;
-    use crate::command::{
+    use kvstore_core::command::{
         Change, Command, Commit, Outcome, ParticipantResults, Prepare, Txn, TxnId, TxnStep,
         TxnStepResult,
     };
+    use kvstore_core::types::{Key, ShardId, Value};
+    use kvstore_storage::engine::Environment as _;
+    use kvstore_storage::engine::lsm::{Inspection, LsmEnvironment, LsmOptions};
+    use kvstore_storage::util::fs::sim::SimFileSystem;
+
+    use super::*;
     use crate::state_machine::record::document_key;
-    use crate::storage::Environment as _;
-    use crate::storage::lsm::{Inspection, LsmEnvironment, LsmOptions};
-    use crate::types::{Key, ShardId, Value};
-    use crate::util::fs::sim::SimFileSystem;
 
     const NOW: Timestamp = Timestamp::from_millis(1_000_000);
     const DEADLINE: Timestamp = Timestamp::from_millis(1_005_000);

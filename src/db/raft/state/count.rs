@@ -11,18 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Version;
+use kvstore_storage::engine::{Direction, KeyRange, Operation, WriteBatch};
+use kvstore_storage::util::caching::without_caching;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::ReplicaState;
 use super::generation::Generation;
-use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::offload;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, HEADER_BYTES, StoredDocument};
-use crate::storage::{Direction, KeyRange, Operation, WriteBatch};
-use crate::types::Version;
-use crate::util::caching::without_caching;
-use crate::util::time::Timestamp;
 
 /// Bytes that the row of a document without a lease has besides the key and the value.
 const ROW_OVERHEAD_BYTES: u64 = 1 + HEADER_BYTES as u64;
@@ -244,10 +244,11 @@ async fn scan(generation: &Weak<Generation>, mut tally: Tally, pacer: &ScanPacer
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::engine::Durability;
+    use kvstore_storage::engine::memory::MemoryEnvironment;
+
     use super::*;
     use crate::state_machine::record::REQUEST;
-    use crate::storage::Durability;
-    use crate::storage::memory::MemoryEnvironment;
 
     fn write(generation: &Generation, fill: impl FnOnce(&mut WriteBatch)) {
         let mut batch = WriteBatch::new();

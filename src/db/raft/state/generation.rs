@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::{Durability, Environment, StorageEngine, WriteBatch};
 use parking_lot::Mutex;
 
 use super::super::types::{LogId, SnapshotMeta};
 use super::count::DocumentCounter;
 use super::rows;
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::ShardHeader;
-use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 
 /// A replica's storage engine, and how much of the log it has applied and flushed. Each installed
 /// snapshot replaces the engine with a new one, called the next generation.

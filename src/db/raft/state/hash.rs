@@ -15,18 +15,18 @@
 //!
 //! [`StateHasher`] also passes each row to an [`IndexAudit`], which has no effect on the hash.
 
+use kvstore_core::command::{Change, Command};
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{self, Direction, EntryRef, KeyRange, Reader, StorageEngine};
+use kvstore_storage::util::caching::without_caching;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{ReplicaState, rows};
-use crate::command::{Change, Command};
-use crate::error::Result;
 use crate::state_machine::indexes::audit::{IndexAudit, IndexFault};
 use crate::state_machine::record::{DOCUMENT, REQUEST, RecordedOutcome};
-use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, StorageEngine};
-use crate::util::caching::without_caching;
-use crate::util::time::Timestamp;
 
 /// One step of a [`StateHasher`] ends after this many bytes of rows were hashed, or parsed for the
 /// index audit.
@@ -86,7 +86,7 @@ impl StateHasher {
 
     /// Hashes about 1 MiB of rows, or less if indexes cover them. Returns their size, or `None` if
     /// all rows were already hashed. Blocks on disk reads. After an error the hash is meaningless.
-    pub(crate) fn step(&mut self) -> storage::Result<Option<u64>> {
+    pub(crate) fn step(&mut self) -> engine::Result<Option<u64>> {
         let Some(start) = self.next_key.take() else { return Ok(None) };
         let mut scan = self.view.scan(KeyRange::new(&start, None), Direction::Forward)?;
         let mut bytes = 0;
@@ -139,7 +139,7 @@ impl StateHasher {
     }
 }
 
-type HasherSender = oneshot::Sender<storage::Result<StateHasher>>;
+type HasherSender = oneshot::Sender<engine::Result<StateHasher>>;
 
 /// The consistency checks whose log entry has not been applied yet, by check id. The node limits
 /// their number.
@@ -176,7 +176,7 @@ impl ReplicaState {
     pub(crate) fn hasher_at_check(
         &self,
         id: u64,
-    ) -> oneshot::Receiver<storage::Result<StateHasher>> {
+    ) -> oneshot::Receiver<engine::Result<StateHasher>> {
         let (sender, receiver) = oneshot::channel();
         let mut pending = self.checks.0.lock();
         pending.retain(|(_, sender)| !sender.is_closed());
@@ -187,13 +187,14 @@ impl ReplicaState {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::IndexDefinition;
+    use kvstore_core::types::{Value, Version};
+    use kvstore_storage::engine::memory::MemoryEnvironment;
+    use kvstore_storage::engine::{Durability, Environment as _, WriteBatch};
+
     use super::*;
-    use crate::cluster::IndexDefinition;
     use crate::state_machine::indexes::rows::{CATALOG, IndexFormat, ShardCatalog, ShardIndex};
     use crate::state_machine::record::document_row;
-    use crate::storage::memory::MemoryEnvironment;
-    use crate::storage::{Durability, Environment as _, WriteBatch};
-    use crate::types::{Value, Version};
 
     type Row<'a> = (&'a [u8], &'a [u8], Option<u64>);
 

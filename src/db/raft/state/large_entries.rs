@@ -7,13 +7,16 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use kvstore_core::command::{Command, EntryRules};
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{StorageEngine, StreamedWrite, WriteBatch};
+use kvstore_storage::util::time::Timestamp;
+
 use super::apply::StagedBatch;
 use super::generation::Generation;
 use super::hash::check_ids;
 use super::streamed_keys::StreamedKeys;
 use super::{ReplicaState, long_entries, rows};
-use crate::command::{Command, EntryRules};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::entry_memory::EntryMemory;
 use crate::raft::types::{LogId, Outcomes};
@@ -21,8 +24,6 @@ use crate::state_machine::memory::{MemoryOverflow, MemoryPlan};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::state_machine::speculation::speculate;
 use crate::state_machine::{EntryEffect, PartSink, ReadFailure, apply_entry_with};
-use crate::storage::{StorageEngine, StreamedWrite, WriteBatch};
-use crate::util::time::Timestamp;
 
 /// The content of a large entry.
 pub(super) struct LargeEntry {

@@ -8,15 +8,18 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::command::etcd::EtcdCommand;
-use crate::command::{Change, Command, DecodeError, EntryRules, Proposal, Txn, decode_proposal};
+use kvstore_core::command::etcd::EtcdCommand;
+use kvstore_core::command::{
+    Change, Command, DecodeError, EntryRules, Proposal, Txn, decode_proposal,
+};
+use kvstore_storage::engine::{self, Direction, EntryRef, KeyRange, Reader, Scan};
+use kvstore_storage::util::time::Timestamp;
+
 use crate::raft::blocking::{blocking, has_threads};
 use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::{
     EntryEffect, ReadFailure, ShardHeader, apply_entry_with, indexes, key_history, quotas,
 };
-use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, Scan};
-use crate::util::time::Timestamp;
 
 /// Maximum bytes that one step of an entry decodes, reads or writes inline.
 const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -97,7 +100,7 @@ impl<'a> LimitedReader<'a> {
 }
 
 impl Reader for LimitedReader<'_> {
-    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> storage::Result<bool> {
+    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> engine::Result<bool> {
         let found = self.engine.get_with(key, &mut |entry| {
             self.bytes.fetch_add(entry.value.len(), Ordering::Relaxed);
             if !self.is_exhausted() {
@@ -107,7 +110,7 @@ impl Reader for LimitedReader<'_> {
 
         if self.is_exhausted() {
             let message = format!("the entry reads more than {} bytes", self.bytes_max);
-            return Err(storage::Error::Invalid(message));
+            return Err(engine::Error::Invalid(message));
         }
         Ok(found)
     }
@@ -116,7 +119,7 @@ impl Reader for LimitedReader<'_> {
         &self,
         keys: &[&[u8]],
         visit: &mut dyn FnMut(usize, EntryRef<'_>),
-    ) -> storage::Result<()> {
+    ) -> engine::Result<()> {
         for (position, key) in keys.iter().enumerate() {
             self.get_with(key, &mut |entry| visit(position, entry))?;
         }
@@ -127,7 +130,7 @@ impl Reader for LimitedReader<'_> {
         &'a self,
         range: KeyRange<'_>,
         direction: Direction,
-    ) -> storage::Result<Box<dyn Scan + 'a>> {
+    ) -> engine::Result<Box<dyn Scan + 'a>> {
         self.engine.scan(range, direction)
     }
 

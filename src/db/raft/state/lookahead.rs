@@ -9,12 +9,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::OnceLock;
 
-use crate::state_machine::key_history::rows::TIMELINE;
-use crate::state_machine::quotas::rows as quota_rows;
-use crate::storage::{
+use kvstore_storage::engine::{
     Direction, EntryRef, Error, KeyRange, Operation, Reader, Result, Scan, WriteBatch,
 };
-use crate::util::time::Timestamp;
+use kvstore_storage::util::time::Timestamp;
+
+use crate::state_machine::key_history::rows::TIMELINE;
+use crate::state_machine::quotas::rows as quota_rows;
 
 /// The last value of each row, or `None` if the row is deleted.
 type PendingRows<'a> = HashMap<&'a [u8], Option<&'a [u8]>>;

@@ -66,6 +66,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Version;
+use kvstore_storage::engine::{Durability, Environment, StorageEngine, WriteBatch};
+use kvstore_storage::util::time::Timestamp;
 use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -94,16 +99,11 @@ use super::clock::GroupClock;
 use super::entry_memory::EntryMemory;
 use super::prefetch::Prefetcher;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};
-use crate::cluster::HistoryCatalog;
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::key_history::HistoryClock;
 use crate::state_machine::locks::UnresolvedCounts;
 use crate::state_machine::quotas::rows::ShardQuotas;
 use crate::state_machine::{self, ChangeLogBounds, CopyProgress, ShardHeader};
-use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
-use crate::types::Version;
-use crate::util::time::Timestamp;
 
 /// Retry interval while the disk is full.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);

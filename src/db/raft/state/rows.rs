@@ -9,13 +9,14 @@
 //! `raft/encoding.rs` defines the value encodings. `state_machine/record.rs` defines the other rows
 //! with the prefix `00`.
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::{RESERVED_PREFIX, Reader, WriteBatch};
+use kvstore_storage::util::coding::Cursor;
+
 use super::super::encoding::{
     put_log_id, put_stored_membership, read_log_id, read_stored_membership,
 };
 use super::super::types::{LogId, SnapshotMeta, StoredMembership};
-use crate::error::{Error, Reason, Result};
-use crate::storage::{RESERVED_PREFIX, Reader, WriteBatch};
-use crate::util::coding::Cursor;
 
 const APPLIED: [u8; 2] = [RESERVED_PREFIX, b'a'];
 const MEMBERSHIP: [u8; 2] = [RESERVED_PREFIX, b'm'];

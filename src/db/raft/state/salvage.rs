@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::lsm::{ClosedEngine, Inspection};
+use kvstore_storage::engine::{self, Direction, EntryRef, KeyRange, Reader, Scan};
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::Timestamp;
+
 use super::closed::{LocalReplicas, batch_of, classify, missing_entries};
 use super::{CatchUpReport, engine_name, is_engine_of};
-use crate::error::{Error, Reason, Result};
 use crate::raft::log::ClosedLog;
 use crate::raft::types::{Entry, GroupId};
 use crate::state_machine::ShardHeader;
-use crate::storage::lsm::{ClosedEngine, Inspection};
-use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, Scan};
-use crate::util::fs::FileSystem;
-use crate::util::time::Timestamp;
 
 /// The readable state of a stopped node.
 #[derive(Default)]
@@ -26,9 +27,9 @@ pub struct SalvagedNode {
     pub engines: Vec<ClosedEngine>,
     pub report: CatchUpReport,
     /// The engines whose manifest is corrupt, by name.
-    pub unopened: BTreeMap<String, storage::Error>,
+    pub unopened: BTreeMap<String, engine::Error>,
     /// The corruption in the log, and whether the records before it were replayed.
-    pub log_corruption: Option<(storage::Error, bool)>,
+    pub log_corruption: Option<(engine::Error, bool)>,
     /// The engines whose replay has ended early or has not started, each with the cause.
     pub unreplayed: BTreeMap<String, Error>,
     /// The number of entries per engine that were replayed as if unreadable keys did not exist.
@@ -48,7 +49,7 @@ impl SalvagedNode {
         let mut node = Self { engines, unopened, ..Self::default() };
 
         let log = match log.map(|log| ClosedLog::open_prefix(Arc::clone(fs), log)).transpose() {
-            Err(error @ storage::Error::Corruption { .. }) => {
+            Err(error @ engine::Error::Corruption { .. }) => {
                 node.log_corruption = Some((error, false));
                 None
             }
@@ -129,7 +130,7 @@ struct ReadableRows<'a>(&'a ClosedEngine);
 struct ReadableScan<'a>(Option<Box<dyn Scan + 'a>>);
 
 impl Reader for ReadableRows<'_> {
-    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> storage::Result<bool> {
+    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> engine::Result<bool> {
         Ok(self.0.get_with(key, visit).unwrap_or(false))
     }
 
@@ -137,7 +138,7 @@ impl Reader for ReadableRows<'_> {
         &self,
         keys: &[&[u8]],
         visit: &mut dyn FnMut(usize, EntryRef<'_>),
-    ) -> storage::Result<()> {
+    ) -> engine::Result<()> {
         for (position, key) in keys.iter().enumerate() {
             self.get_with(key, &mut |entry| visit(position, entry))?;
         }
@@ -148,7 +149,7 @@ impl Reader for ReadableRows<'_> {
         &'a self,
         range: KeyRange<'_>,
         direction: Direction,
-    ) -> storage::Result<Box<dyn Scan + 'a>> {
+    ) -> engine::Result<Box<dyn Scan + 'a>> {
         Ok(Box::new(ReadableScan(self.0.scan(range, direction).ok())))
     }
 
@@ -158,7 +159,7 @@ impl Reader for ReadableRows<'_> {
 }
 
 impl Scan for ReadableScan<'_> {
-    fn next(&mut self) -> storage::Result<Option<EntryRef<'_>>> {
+    fn next(&mut self) -> engine::Result<Option<EntryRef<'_>>> {
         Ok(self.0.as_mut().and_then(|scan| scan.next().ok()?))
     }
 }

@@ -17,13 +17,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kvstore_core::error::{Error, Reason, Result};
 use openraft::storage::RaftSnapshotBuilder;
 use openraft::type_config::alias::SnapshotOf;
 
 use super::super::types::{SnapshotMeta, TypeConfig};
 use super::generation::Generation;
 use super::{ReplicaState, blocking, engine_name, to_io};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 
 /// A snapshot, as openraft passes it around.

@@ -13,16 +13,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::lsm::{ClosedEngine, Inspection};
+use kvstore_storage::engine::{self, Durability, Environment};
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+
 use super::closed::{apply, batch_of, missing_entries};
 use super::version_floor::{floor_of, raise};
 use super::{engine_name, rows};
-use crate::error::{Error, Reason, Result};
 use crate::raft::log::ClosedLog;
 use crate::raft::types::{GroupId, LogId, ReplicaId};
-use crate::storage::lsm::{ClosedEngine, Inspection};
-use crate::storage::{self, Durability, Environment};
-use crate::util::fs::FileSystem;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// Read-only access to the log and engines of a stopped node.
 pub struct StoredReplicas {
@@ -65,7 +66,7 @@ impl StoredReplicas {
     ) -> Result<Self> {
         let inspection =
             Inspection::open(Arc::clone(fs), engines).map_err(|error| match error {
-                storage::Error::Locked { .. } => {
+                engine::Error::Locked { .. } => {
                     Error::new(Reason::FailedPrecondition, format!("{error}; stop all nodes first"))
                 }
                 other => other.into(),
@@ -175,6 +176,6 @@ impl StoredReplicas {
 }
 
 /// Returns the index of the first entry that `engine` lacks.
-fn next(engine: &dyn crate::storage::Reader) -> Result<u64> {
+fn next(engine: &dyn kvstore_storage::engine::Reader) -> Result<u64> {
     Ok(rows::read(engine)?.last_log_id.map_or(0, |last| last.index + 1))
 }

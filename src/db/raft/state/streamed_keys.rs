@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::types::Version;
+use kvstore_storage::engine::{Operation, WriteBatch};
+
 use super::changes::ChangeTracker;
 use crate::state_machine::expired_rows;
 use crate::state_machine::key_history::rows::HistoryRowKey;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_kinds::is_copied;
-use crate::storage::{Operation, WriteBatch};
-use crate::types::Version;
 
 #[derive(Default)]
 pub(super) struct StreamedKeys {

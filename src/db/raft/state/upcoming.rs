@@ -7,9 +7,9 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kvstore_core::command::{Command, EntryRules, decode_proposal};
 use openraft::EntryPayload;
 
-use crate::command::{Command, EntryRules, decode_proposal};
 use crate::raft::encoding::entry_bytes;
 use crate::raft::log::GroupLog;
 

@@ -22,15 +22,16 @@
 
 use std::ops::Range;
 
+use kvstore_core::error::Result;
+use kvstore_core::types::Version;
+use kvstore_storage::engine::{Durability, Environment, StorageEngine, WriteBatch};
+use kvstore_storage::util::time::Timestamp;
+
 use super::{ReplicaState, engine_name};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{GroupId, random_id};
 use crate::state_machine::etcd::raise_revision;
 use crate::state_machine::{ChangeLogBounds, last_version, record};
-use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
-use crate::types::Version;
-use crate::util::time::Timestamp;
 
 /// The range of wall clock times that are considered plausible, in microseconds since 1970. It
 /// excludes the first day of 1970, because a machine without a hardware clock boots with that date.

@@ -14,16 +14,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvstore_core::command::TxnId;
+use kvstore_core::error::{Error, Result};
+use kvstore_storage::engine::{Reader, Seqno, StorageEngine};
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::command::TxnId;
-use crate::error::{Error, Result};
-use crate::state_machine::locks::ResolvedIntent;
-use crate::state_machine::locks::Verdict;
-use crate::storage::{Reader, Seqno, StorageEngine};
-use crate::util::time::Timestamp;
+use crate::state_machine::locks::{ResolvedIntent, Verdict};
 
 /// Maximum number of views per replica. At the limit, new views are rejected.
 const VIEWS_MAX: usize = 2048;
@@ -251,10 +250,11 @@ impl ViewsState {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::error::Reason;
+    use kvstore_storage::engine::Environment as _;
+    use kvstore_storage::engine::memory::MemoryEnvironment;
+
     use super::*;
-    use crate::error::Reason;
-    use crate::storage::Environment as _;
-    use crate::storage::memory::MemoryEnvironment;
 
     #[tokio::test(start_paused = true)]
     async fn views_expire_and_new_ones_are_rejected_at_the_limit() {

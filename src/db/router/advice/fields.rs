@@ -1,8 +1,8 @@
 //! Chooses the fields of a recommended index: equality first, then the ordering or a range.
 
+use kvstore_core::cluster::{INDEX_FIELDS_MAX, IndexDefinition};
 use kvstore_json::{Field, MembershipTest, Pointer, Test};
 
-use crate::cluster::{INDEX_FIELDS_MAX, IndexDefinition};
 use crate::router::plan::{ELEMENT_TESTS_MAX, MERGED_RANGES_MAX};
 use crate::router::selection::Selection;
 

@@ -5,11 +5,10 @@
 //! after which the catalog shows the mistake. The guess therefore keeps the collection and the first
 //! segment, until indexes on the same fields differ in them.
 
+use kvstore_core::cluster::{IndexDefinition, KeyGroups, KeyPattern};
+use kvstore_core::types::beyond_prefix;
 use kvstore_json::Field;
-
-use crate::cluster::{IndexDefinition, KeyGroups, KeyPattern};
-use crate::storage::KeyRange;
-use crate::types::beyond_prefix;
+use kvstore_storage::engine::KeyRange;
 
 const WILDCARD: &str = "*";
 

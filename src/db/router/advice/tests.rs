@@ -1,9 +1,10 @@
 //! Follows the advice for whole applications, with a list of definitions in place of a cluster.
 
+use kvstore_core::cluster::KeyPattern;
+use kvstore_core::types::beyond_prefix;
+
 use super::*;
-use crate::cluster::KeyPattern;
 use crate::router::selection::Order;
-use crate::types::beyond_prefix;
 
 const COLLECTIONS: [&str; 5] = ["orders", "invoices", "users", "tickets", "inventory"];
 

@@ -13,6 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
+use kvstore_core::command::Command;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::Metrics;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,13 +24,9 @@ pub(super) use self::task::Jobs;
 pub use self::task::maintain_catalogs;
 use super::typed_read::Read;
 use super::{Freshness, Router, wait};
-use crate::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
-use crate::command::Command;
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::Replica;
 use crate::shard::Shard;
-use crate::telemetry::Metrics;
 
 /// How long a request waits for a shard that it can do without.
 const SHARD_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -7,18 +7,18 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use kvstore_core::error::Result;
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::types::ShardId;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::Pacer;
-use crate::error::Result;
 use crate::node::Node;
 use crate::router::key_history::maintenance::HistoryMaintenance;
 use crate::router::quotas::maintenance::QuotaMaintenance;
 use crate::router::{Router, indexes};
 use crate::shard::Shard;
-use crate::telemetry::Metrics;
-use crate::types::ShardId;
 
 /// Interval at which a leader compares its shard with the cluster's catalogs.
 const TICK: Duration = Duration::from_millis(200);

@@ -6,9 +6,8 @@
 
 use std::collections::VecDeque;
 
+use kvstore_core::command::etcd::Revision;
 use parking_lot::Mutex;
-
-use crate::command::etcd::Revision;
 
 /// The number of concurrent lists that a node supports without counting again. A bound has at most
 /// 4 KiB, so the cache stays below 1 MiB.

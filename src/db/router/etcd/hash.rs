@@ -4,16 +4,16 @@
 //! neither the history nor the stored form, so it is the same before and after a compaction.
 
 use crc32c::crc32c_append;
-
-use super::{EtcdResult, RevisionBounds, unexpected_response};
-use crate::command::etcd::{
+use kvstore_core::command::etcd::{
     EtcdError, EtcdRead, EtcdResponse, KeySpan, RangeQuery, Record, RecordMeta, Revision,
 };
-use crate::error::{Error, Reason};
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::types::LeaseId;
+
+use super::{EtcdResult, RevisionBounds, unexpected_response};
 use crate::router::offload::blocking;
 use crate::router::{Freshness, Router};
 use crate::shard::ReadHandle;
-use crate::types::LeaseId;
 
 /// The hash of one replica's keys.
 #[derive(Debug, Clone, Copy)]

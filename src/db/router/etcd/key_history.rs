@@ -1,9 +1,9 @@
 //! Reads a key's history from any replica of a cluster in etcd mode.
 
+use kvstore_core::command::etcd::{EtcdResponse, RangeResult, Revision};
 use tokio::time::Instant;
 
 use super::{EtcdResult, unexpected_response};
-use crate::command::etcd::{EtcdResponse, RangeResult, Revision};
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::etcd::KeyHistoryQuery;

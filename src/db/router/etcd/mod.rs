@@ -10,6 +10,12 @@ mod range;
 
 use std::collections::BTreeSet;
 
+use kvstore_core::command::etcd::{
+    EtcdCommand, EtcdError, EtcdOutcome, EtcdRead, EtcdResponse, EtcdTxn, Revision, TxnResult,
+};
+use kvstore_core::command::{Change, LeaseUser, Outcome, TtlSeconds};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::LeaseId;
 use tokio::time::Instant;
 
 pub(super) use self::counts::CountCache;
@@ -18,13 +24,7 @@ pub use self::range::RangeReader;
 use super::reads::{prepared, should_try_elsewhere};
 use super::typed_read::Read;
 use super::{Freshness, LeaseLimit, Router, rejection_error, wait};
-use crate::command::etcd::{
-    EtcdCommand, EtcdError, EtcdOutcome, EtcdRead, EtcdResponse, EtcdTxn, Revision, TxnResult,
-};
-use crate::command::{Change, LeaseUser, Outcome, TtlSeconds};
-use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
-use crate::types::LeaseId;
 
 /// The reason why an operation of etcd mode has failed.
 #[derive(Debug, Clone)]

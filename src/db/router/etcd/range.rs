@@ -1,13 +1,13 @@
 //! Reads a range of etcd mode in bounded pages, all at the revision of the first page.
 
+use kvstore_core::command::etcd::{
+    EtcdError, EtcdRead, EtcdResponse, KeySpan, RangeCollector, RangeQuery, RangeResult, Record,
+    Revision,
+};
 use tokio::time::Instant;
 
 use super::counts::Remainder;
 use super::{EtcdFailure, EtcdResult, unexpected_response};
-use crate::command::etcd::{
-    EtcdError, EtcdRead, EtcdResponse, KeySpan, RangeCollector, RangeQuery, RangeResult, Record,
-    Revision,
-};
 use crate::router::{Freshness, Router};
 
 /// The state of a paged range read.

@@ -6,17 +6,17 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::{ClusterState, HistoryPolicy};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::{ClusterState, HistoryPolicy};
-use crate::error::Result;
 use crate::node::Node;
 use crate::router::Router;
 use crate::router::catalogs::{STEP_TIMEOUT, StepResult};
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::PassKind;
-use crate::types::ShardId;
 
 /// The key at which a backfill continues, or `None` once it has finished.
 type Cursor = Option<Vec<u8>>;

@@ -12,20 +12,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::ClusterState;
+use kvstore_core::cluster::history_time::{TimeRecords, epoch_of, wall_of};
+use kvstore_core::command::{KeyHistoryCommand, Outcome};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::ClusterState;
-use crate::cluster::history_time::{TimeRecords, epoch_of, wall_of};
-use crate::command::{KeyHistoryCommand, Outcome};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::router::catalogs::{STEP_TIMEOUT, shard_deadline};
 use crate::router::{Router, rejection_error, wait};
 use crate::shard::Shard;
-use crate::types::ShardId;
-use crate::util::time::Timestamp;
 
 /// How far a history clock may be ahead of a node's time, in milliseconds. Healthy clocks differ less.
 pub const AHEAD_MAX_MS: u64 = 2_000;

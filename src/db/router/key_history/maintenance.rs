@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, HistoryCatalog};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::Metrics;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::time::Instant;
@@ -9,15 +12,12 @@ use tokio::time::Instant;
 use super::backfills::Backfills;
 use super::clocks::{self, ClockFaults};
 use super::sweeps::Sweeps;
-use crate::cluster::{ClusterState, HistoryCatalog};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::blocking::offload;
 use crate::router::Router;
 use crate::router::catalogs::{Jobs, Pacer, align};
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::HistoryStatus;
-use crate::telemetry::Metrics;
 
 /// Maximum number of backfill steps, and of sweep steps, that one node runs at a time.
 const BACKFILL_STEPS_MAX: usize = 4;

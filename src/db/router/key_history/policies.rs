@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, ClusterState, HistoryCatalog};
+use kvstore_core::command::{Command, KeyHistoryCommand};
+use kvstore_core::error::Result;
 use tokio::time::Instant;
 
-use crate::cluster::{Capability, ClusterState, HistoryCatalog};
-use crate::command::{Command, KeyHistoryCommand};
-use crate::error::Result;
 use crate::raft::Replica;
 use crate::router::Router;
 use crate::router::catalogs::Catalog;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kvstore_core::command::{KeyHistoryCommand, Outcome};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, ShardId};
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::{Instant, sleep};
 
-use crate::command::{KeyHistoryCommand, Outcome};
-use crate::error::{Error, Reason, Result};
 use crate::router::{Router, rejection_error, wait};
-use crate::types::{Key, ShardId};
-use crate::util::time::Timestamp;
 
 /// Pause before a purge is retried in a closed shard.
 const CLOSED_PAUSE: Duration = Duration::from_millis(50);

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, ShardId, beyond_prefix};
+use kvstore_storage::engine::KeyRange;
 use tokio::time::Instant;
 
-use crate::error::Result;
 use crate::router::remote::EncounteredLock;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
@@ -14,8 +16,6 @@ use crate::shard::key_history::query::{
     VersionDetail, VersionPage, VersionQuery, VersionScope, VersionTask,
 };
 use crate::shard::key_history::reads::{ShardViews, read_version_page};
-use crate::storage::KeyRange;
-use crate::types::{Key, ShardId, beyond_prefix};
 
 impl Router {
     async fn gather_versions(
@@ -112,10 +112,11 @@ pub(in crate::router) fn check_versions(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::types::Version;
+    use kvstore_storage::util::time::Timestamp;
+
     use super::*;
     use crate::shard::key_history::query::{VersionItem, VersionPosition};
-    use crate::types::Version;
-    use crate::util::time::Timestamp;
 
     fn position(key: &str) -> VersionPosition {
         VersionPosition { key: Key::new(key.to_owned()).expect("a key"), version: Version::ABSENT }

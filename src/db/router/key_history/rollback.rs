@@ -8,17 +8,17 @@
 //! fingerprint, whose conditions never hold. The fence returns an earlier attempt's outcome. If there
 //! is none, it records its own failure, so that a delayed attempt can no longer be applied.
 
-use tokio::time::Instant;
-
-use crate::command::{
+use kvstore_core::command::{
     Condition, Operation, OperationError, OperationResult, Predicate, TtlSeconds, Txn, TxnOutcome,
     Update,
 };
-use crate::error::{Error, Reason, Result};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId, RequestId, Value, Version};
+use kvstore_storage::util::coding::{put_slice, put_varint};
+use tokio::time::Instant;
+
 use crate::router::Router;
 use crate::state_machine::Fingerprint;
-use crate::types::{Key, LeaseId, RequestId, Value, Version};
-use crate::util::coding::{put_slice, put_varint};
 
 /// A version that no key has.
 const IMPOSSIBLE: Version = Version(u64::MAX);

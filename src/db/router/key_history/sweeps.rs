@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, HistoryPolicy};
+use kvstore_core::error::Result;
+use kvstore_core::types::{ShardId, Version};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cluster::{ClusterState, HistoryPolicy};
-use crate::error::Result;
 use crate::node::Node;
 use crate::router::catalogs::StepResult;
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::PassKind;
-use crate::types::{ShardId, Version};
 
 /// The pause between two passes is the policy's retention divided by this number.
 const PASSES_PER_RETENTION: u32 = 8;

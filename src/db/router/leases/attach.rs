@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 
 use futures::future::{BoxFuture, try_join_all};
+use kvstore_core::command::{LeaseOutcome, Txn, TxnOutcome};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId, RequestId};
 use tokio::time::Instant;
 
 use super::super::Router;
 use super::super::shard_map::ShardMap;
 use super::{by_home, lease_error, merged};
-use crate::command::{LeaseOutcome, Txn, TxnOutcome};
-use crate::error::Result;
 use crate::shard::leases::LeaseQuery;
-use crate::types::{Key, LeaseId, RequestId};
 
 impl Router {
     /// As [`Self::txn`]. If a lease must be verified, the returned future proposes the transaction.

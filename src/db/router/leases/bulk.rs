@@ -1,13 +1,13 @@
 //! Revokes all leases of one owner, a page at a time.
 
 use futures::future::try_join_all;
+use kvstore_core::access::principal_name;
+use kvstore_core::command::LeaseUser;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::LeaseId;
 use tokio::time::Instant;
 
 use super::super::Router;
-use crate::access::principal_name;
-use crate::command::LeaseUser;
-use crate::error::{Error, Reason, Result};
-use crate::types::LeaseId;
 
 /// The number of leases, of any owner, that one call examines.
 const PAGE_LEASES: usize = 1_000;

@@ -1,12 +1,12 @@
 //! The lease reads that only etcd mode needs. In this mode, one shard is the home of all leases and
 //! has all their keys.
 
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId};
 use tokio::time::Instant;
 
-use crate::error::Result;
 use crate::router::Router;
 use crate::shard::leases::{LeaseQuery, LiveLease};
-use crate::types::{Key, LeaseId};
 
 impl Router {
     /// Returns the live leases among `ids`, regardless of their owners.

@@ -14,22 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::key_hash;
+use kvstore_core::command::{
+    Change, Command, LeaseBacklog, LeaseCommand, LeaseOutcome, LeaseUser, Outcome, TtlSeconds,
+    new_lease_id,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{LeaseId, RequestId, ShardId};
 use tokio::time::{Instant, sleep};
 
 use self::shares::LeaseLimit;
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use super::{Freshness, Router, rejection_error, wait};
-use crate::cluster::key_hash;
-use crate::command::{
-    Change, Command, LeaseBacklog, LeaseCommand, LeaseOutcome, LeaseUser, Outcome, TtlSeconds,
-    new_lease_id,
-};
-use crate::error::{Error, Reason, Result};
 use crate::raft::types::random_id;
 use crate::shard::leases::{LeaseQuery, LeaseReport, LiveLease};
 use crate::state_machine::Fingerprint;
-use crate::types::{LeaseId, RequestId, ShardId};
 
 /// The pause before a revocation retries keys that a transaction has locked.
 const LOCKED_PAUSE: Duration = Duration::from_millis(20);

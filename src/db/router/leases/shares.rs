@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::super::Router;
 use super::super::shard_map::ShardMap;
-use crate::error::{Error, Reason, Result};
 use crate::shard::lease_census::LeaseCensus;
 use crate::shard::leases::LeaseQuery;
-use crate::types::ShardId;
 
 /// How long a census is reused, so that a flood of rejected grants causes few scans.
 const CENSUS_AGE_MAX: Duration = Duration::from_secs(2);

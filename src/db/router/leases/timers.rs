@@ -11,20 +11,20 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
+use kvstore_core::command::{Change, LeaseBacklog, LeaseCommand, Postponement};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{LeaseId, ShardId};
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::super::shard_map::ShardMap;
 use super::super::{Router, wait};
-use crate::command::{Change, LeaseBacklog, LeaseCommand, Postponement};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::Replica;
 use crate::raft::types::{LeaderId, LogId};
 use crate::shard::leases::LeaseQuery;
 use crate::state_machine::leases::rows::{Timer, lease_count, scan_timers};
-use crate::types::{LeaseId, ShardId};
-use crate::util::time::Timestamp;
 
 /// Interval between searches for due timers.
 const TICK: Duration = Duration::from_millis(200);

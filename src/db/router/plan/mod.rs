@@ -8,6 +8,8 @@ mod constraint;
 mod path;
 mod ranges;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::beyond_prefix;
 use kvstore_json::{Collation, Field, Pointer};
 
 use self::constraint::{Constraint, Section};
@@ -17,9 +19,7 @@ pub(super) use self::ranges::{ELEMENT_TESTS_MAX, EntryRange, MERGED_RANGES_MAX};
 use super::advice::{self, ScanAdvice};
 use super::query::Query;
 use super::selection::{Order, Selection};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::{ShardCatalog, ShardIndex};
-use crate::types::beyond_prefix;
 
 /// Plans one query for the shards that have one catalog.
 #[derive(Clone, Copy)]

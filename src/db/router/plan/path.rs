@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
+use kvstore_core::error::{Error, Reason, Result};
 use kvstore_json::{SORT_KEY_END, sort_key_len};
+use kvstore_storage::engine::{Direction, KeyRange};
 
 use super::constraint::Section;
 use super::ranges::{Constraints, EntryRange, concat};
-use crate::error::{Error, Reason, Result};
 use crate::shard::{SEEK_COST, ShardReader};
 use crate::state_machine::indexes::ShardIndex;
 use crate::state_machine::record::RowKey;
-use crate::storage::{Direction, KeyRange};
 
 /// The most ranges of a path whose sizes are estimated. The others are assumed to be similar.
 const SAMPLED_RANGES_MAX: usize = 4;

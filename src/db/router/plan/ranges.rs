@@ -4,13 +4,13 @@
 //! one range. The next field bounds those ranges, and the remaining fields are tested on each entry.
 
 use kvstore_json::{Field, SORT_KEY_END, SORT_KEY_OVERFLOW, push_sort_key};
+use kvstore_storage::engine::KeyRange;
 
 use super::constraint::{Constraint, Section};
 use super::path::AccessPath;
 use crate::router::selection::Selection;
 use crate::state_machine::indexes::ShardIndex;
 use crate::state_machine::record::RowKey;
-use crate::storage::KeyRange;
 
 /// The most ranges that are merged. Each needs an open scan in every shard.
 pub(in crate::router) const MERGED_RANGES_MAX: usize = 64;

@@ -9,11 +9,12 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use kvstore_core::cluster::Quota;
+use kvstore_core::command::{QuotaCommand, QuotaMark};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::Quota;
-use crate::command::{QuotaCommand, QuotaMark};
-use crate::error::Result;
 use crate::node::Node;
 use crate::node::events::{Event, EventKind};
 use crate::node::quotas::{Fullness, ReachedLimits, Verdict, is_notable};
@@ -22,7 +23,6 @@ use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::shard::tenant_reads::{QuotaQuery, QuotaReading};
 use crate::state_machine::quotas::rows::TenantRow;
-use crate::types::ShardId;
 
 /// Timeout for reading all shards, and for marking them.
 const TIMEOUT: Duration = Duration::from_secs(5);

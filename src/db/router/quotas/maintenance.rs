@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
+use kvstore_core::cluster::{ClusterState, QuotaCatalog};
+use kvstore_core::error::Result;
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::types::ShardId;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::coordinator::coordinate;
 use super::reporter::Reporter;
-use crate::cluster::{ClusterState, QuotaCatalog};
-use crate::error::Result;
 use crate::node::Node;
 use crate::router::Router;
 use crate::router::catalogs::{Jobs, Pacer, StepResult, align};
 use crate::shard::Shard;
-use crate::telemetry::Metrics;
-use crate::types::ShardId;
 
 /// Maximum number of recount steps, and of reports, that one node runs at a time.
 const RECOUNT_STEPS_MAX: usize = 4;

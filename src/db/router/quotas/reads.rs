@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kvstore_core::cluster::{Capability, ClusterState, Quota, QuotaCatalog};
+use kvstore_core::command::{Command, QuotaCommand};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
-use crate::cluster::{Capability, ClusterState, Quota, QuotaCatalog};
-use crate::command::{Command, QuotaCommand};
-use crate::error::Result;
 use crate::node::quotas::ReachedLimits;
 use crate::raft::Replica;
 use crate::router::catalogs::Catalog;
@@ -16,7 +17,6 @@ use crate::router::{Freshness, Router};
 use crate::shard::ReadHandle;
 use crate::shard::tenant_reads::{PAGE_TENANTS_MAX, QuotaQuery, QuotaReading};
 use crate::state_machine::quotas::rows::{TenantRow, Usage};
-use crate::types::ShardId;
 
 /// A tenant that has a quota and data.
 pub struct ListedTenant<'a> {

@@ -4,18 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::QuotaCatalog;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::Reader;
 use tokio::time::Instant;
 
 use super::reads::successor;
-use crate::cluster::QuotaCatalog;
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::node::quotas::{TenantReport, is_notable};
 use crate::raft::blocking::offload;
 use crate::raft::replica::Replica;
 use crate::shard::tenant_reads::PAGE_TENANTS_MAX;
 use crate::state_machine::quotas::rows::{TenantRow, read_tenant, read_tenants};
-use crate::storage::Reader;
 
 /// Delay before the scan that repeats the tenants which the coordinator could not keep.
 const OVERFLOW_RESCAN_DELAY: Duration = Duration::from_mins(1);

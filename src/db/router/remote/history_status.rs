@@ -1,10 +1,11 @@
 //! The encoding of a shard's history status: its catalog (`HistoryCatalog::put`), and then the bytes
 //! of each policy (varints).
 
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+
 use super::put_count;
-use crate::cluster::HistoryCatalog;
 use crate::shard::key_history::maintenance::HistoryStatus;
-use crate::util::coding::{Cursor, put_varint};
 
 pub(super) fn put_all(buffer: &mut Vec<u8>, statuses: &[HistoryStatus]) {
     put_count(buffer, statuses.len());

@@ -5,10 +5,11 @@
 //! | request | number of indexes, each an id |
 //! | report | number of indexes, each: reads, time of the last read; number of shards, each: shard id, number of indexes, each a size |
 
+use kvstore_core::command::fields::read_many;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+
 use super::{put_count, read_shard};
-use crate::command::fields::read_many;
 use crate::router::index_statistics::{IndexReport, IndexUse};
-use crate::util::coding::{Cursor, put_varint};
 
 pub(super) fn put_numbers(buffer: &mut Vec<u8>, numbers: &[u64]) {
     put_count(buffer, numbers.len());

@@ -8,12 +8,13 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::{LeaseUser, TtlSeconds, put_lease_ids, read_lease_ids};
+use kvstore_core::types::{Key, LeaseId};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+
 use super::{put_count, read_count, read_key, read_many, read_text};
-use crate::command::{LeaseUser, TtlSeconds, put_lease_ids, read_lease_ids};
 use crate::shard::lease_census::LeaseCensus;
 use crate::shard::leases::{LeaseQuery, LeaseReport, LiveLease};
-use crate::types::{Key, LeaseId};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const FIND: u8 = 1;
 const LIST: u8 = 2;

@@ -7,12 +7,13 @@
 //! | decisions of a shard | shard, its clock before and after the lookup (varints), number of committed transactions (varint), each: id (16), verdict, prepare numbers |
 //! | verdict | flags (1): bit 0 succeeded, and from cluster version 7 bit 1 if the history time follows (varint) |
 
+use kvstore_core::command::{PrepareNumber, PrepareNumbers, TxnId, put_votes, read_votes};
+use kvstore_core::types::ShardId;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+use kvstore_storage::util::time::Timestamp;
+
 use super::{read_many, read_shard};
-use crate::command::{PrepareNumber, PrepareNumbers, TxnId, put_votes, read_votes};
 use crate::state_machine::locks::{Lock, Verdict};
-use crate::types::ShardId;
-use crate::util::coding::{Cursor, put_varint};
-use crate::util::time::Timestamp;
 
 /// A lock whose transaction may have changed the result of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::NodeName;
+use kvstore_core::command::TxnId;
+use kvstore_core::command::etcd::{EtcdOutcome, EtcdRead};
+use kvstore_core::types::{Key, ShardId, Version};
 use uuid::Uuid;
 
 use super::{Decisions, EncounteredLock, Step};
-use crate::cluster::NodeName;
-use crate::command::TxnId;
-use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::router::index_statistics::IndexReport;
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};
@@ -21,7 +22,6 @@ use crate::shard::{Freshness, ReadDocument, ViewInfo};
 use crate::state_machine::Changes;
 use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
-use crate::types::{Key, ShardId, Version};
 
 /// A read of some shards, in the form that is sent to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]

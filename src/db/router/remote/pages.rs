@@ -16,15 +16,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::command::fields::{read_key, read_many, read_text};
+use kvstore_core::types::Key;
+use kvstore_storage::engine::Direction;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::{put_count, put_value, read_value, read_version, ttl};
-use crate::command::fields::{read_key, read_many, read_text};
 use crate::router::merge::{ReadItem, ReadPage};
 use crate::router::ordered::SortKeys;
 use crate::router::{Query, ScanReport, Selection};
-use crate::storage::Direction;
-use crate::types::Key;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;

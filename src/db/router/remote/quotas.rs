@@ -7,13 +7,14 @@
 //! | status | generation, counted flag, mark sequence |
 //! | row | tenant, keys, bytes, index bytes, history bytes, mark flag, and the mark's keys and bytes |
 
+use kvstore_core::cluster::QuotaCatalog;
+use kvstore_core::command::QuotaMark;
+use kvstore_core::command::fields::{read_bool, read_many, read_text};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+
 use super::put_count;
-use crate::cluster::QuotaCatalog;
-use crate::command::QuotaMark;
-use crate::command::fields::{read_bool, read_many, read_text};
 use crate::shard::tenant_reads::{PAGE_TENANTS_MAX, QuotaQuery, QuotaReading, QuotaStatus};
 use crate::state_machine::quotas::rows::{TenantRow, Usage};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 pub(super) fn put_query(buffer: &mut Vec<u8>, query: &QuotaQuery) {
     match query {

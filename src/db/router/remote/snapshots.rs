@@ -7,17 +7,17 @@
 //! | view | shard, next sequence number (varint, 0: no change log), number of prepared transactions (varint), each: id (16), primary shard, prepare number (varints) |
 
 use bytes::Bytes;
+use kvstore_core::command::TxnId;
+use kvstore_core::types::ShardId;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use uuid::Uuid;
 
 use super::locks::{put_id, put_ids, put_verdict, read_id, read_ids, read_verdict};
 use super::{put_count, put_query, read_bool, read_count, read_many, read_query, read_shard};
-use crate::command::TxnId;
 use crate::router::query::{PageLimits, Query};
 use crate::shard::ViewInfo;
 use crate::shard::export::{ExportPage, ExportRequest};
 use crate::state_machine::locks::Verdict;
-use crate::types::ShardId;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 const HOLD: u8 = 1;
 const TAKE: u8 = 2;

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
+use kvstore_core::command::TxnId;
+use kvstore_core::types::Key;
 use kvstore_json::{Field, FieldTest, MembershipTest, Pointer, Test};
+use kvstore_storage::engine::Direction;
 use kvstore_storage::fuzzing::seeds::run_sample;
+use kvstore_storage::util::time::Timestamp;
 use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
-use crate::cluster::{HistoryCatalog, HistoryPolicy};
-use crate::command::TxnId;
 use crate::router::fuzzing::{read_request, read_response};
 use crate::router::index_statistics::{IndexReport, IndexUse};
 use crate::router::ordered::SortKeys;
@@ -18,9 +21,6 @@ use crate::shard::ViewInfo;
 use crate::shard::export::ExportRequest;
 use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::state_machine::locks::Verdict;
-use crate::storage::Direction;
-use crate::types::Key;
-use crate::util::time::Timestamp;
 
 fn keys() -> impl Strategy<Value = Key> {
     "\\PC{1,20}".prop_map(|text| Key::new(text).expect("one to eighty bytes"))

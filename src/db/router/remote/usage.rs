@@ -7,9 +7,10 @@
 //! | folder | prefix (slice), size, peak bytes |
 //! | size | keys, bytes, whether they are estimates (1 byte) |
 
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+
 use super::{put_count, read_many};
 use crate::shard::usage::{Folder, Size, UsageQuery, UsageReport};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 pub(super) fn put_query(buffer: &mut Vec<u8>, query: &UsageQuery) {
     put_slice(buffer, query.prefix.as_bytes());

@@ -13,17 +13,17 @@
 //! The tasks from `3` and the details from `5` need cluster version 7.
 
 use bytes::Bytes;
+use kvstore_core::command::fields::{read_bool, read_count, read_key, read_many, read_text};
+use kvstore_core::types::Version;
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
 
 use super::{put_count, read_shard};
-use crate::command::fields::{read_bool, read_count, read_key, read_many, read_text};
 use crate::shard::key_history::query::{
     RetainedVersion, VersionDetail, VersionFilter, VersionItem, VersionPage, VersionPosition,
     VersionQuery, VersionScope, VersionTask, VersionedKey,
 };
 use crate::state_machine::key_history::rows::VersionRow;
-use crate::types::Version;
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 const KEYS: u8 = 0;
 const PREFIXES: u8 = 1;
@@ -230,12 +230,12 @@ fn put_end(buffer: &mut Vec<u8>, end: Option<&VersionPosition>) {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::command::{Attribution, AttributionFields};
+    use kvstore_core::types::{Key, Value};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::command::{Attribution, AttributionFields};
     use crate::state_machine::key_history::rows::VersionOperation;
-    use crate::types::{Key, Value};
 
     fn positions() -> impl Strategy<Value = VersionPosition> {
         (".{1,8}", 1_u64..).prop_map(|(key, version)| VersionPosition {

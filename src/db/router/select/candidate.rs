@@ -2,10 +2,10 @@
 
 use std::cmp::Ordering;
 
+use kvstore_storage::engine::Direction;
 use smallvec::SmallVec;
 
 use crate::router::merge::{ReadItem, scan_order};
-use crate::storage::Direction;
 
 /// A place in the order of the results.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -1,18 +1,19 @@
 //! Reads a path that is not in result order, in installments, and keeps its first candidates.
 
+use kvstore_core::error::Result;
+use kvstore_storage::engine::Direction;
+
 use super::candidate::{Candidate, Position, Verdict};
 use super::context::Context;
 use super::entries::PathScan;
 use super::shortlist::Shortlist;
 use super::stream::Stream;
-use crate::error::Result;
 use crate::router::merge::ReadItem;
 use crate::router::plan::{AccessPath, Entry};
 use crate::shard::{
     DOCUMENT_COST, DocumentFetcher, MeteredScan, SEEK_COST, ScannedDocument, ScannedRow,
     document_rows,
 };
-use crate::storage::Direction;
 
 /// The memory for the candidates of all collectors of one page.
 const PAGE_MEMORY_BYTES: usize = 8 << 20;

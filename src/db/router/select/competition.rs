@@ -10,11 +10,12 @@
 //! * Other paths are useless until they are collected completely. Most of the funds go to the path
 //!   with the lowest estimate, once they almost suffice. All get a little, as estimates can be wrong.
 
+use kvstore_core::error::{Error, Reason, Result};
+
 use super::candidate::Position;
 use super::collector::Collector;
 use super::context::{Context, Work};
 use super::stream::Stream;
-use crate::error::{Error, Reason, Result};
 use crate::router::plan::AccessPath;
 
 /// What the most promising path may spend before there is any waste. A selective index thus never

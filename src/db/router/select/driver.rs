@@ -1,11 +1,12 @@
 //! Examines the stored documents of one shard in result order, on the path that is currently best.
 
+use kvstore_core::error::{Error, Reason, Result};
+
 use super::candidate::{Position, Verdict};
 use super::competition::Competition;
 use super::context::{Context, Work};
 use super::source::Head;
 use super::stream::Stream;
-use crate::error::{Error, Reason, Result};
 use crate::router::merge::ReadItem;
 use crate::router::plan::AccessPath;
 use crate::router::query::Query;

@@ -2,12 +2,13 @@
 
 use std::ops::Range;
 
+use kvstore_core::error::Result;
+use kvstore_storage::engine::Direction;
+
 use super::context::Context;
-use crate::error::Result;
 use crate::router::plan::{AccessPath, Entry, EntryRange};
 use crate::shard::{MeteredScan, ScannedRow};
 use crate::state_machine::record::RowKey;
-use crate::storage::Direction;
 
 /// A scan of one range of a path.
 pub(super) struct RangeScan<'a> {

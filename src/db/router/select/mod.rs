@@ -27,6 +27,8 @@ use std::collections::binary_heap::PeekMut;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use kvstore_core::error::Result;
+
 use self::candidate::Position;
 use self::context::{Context, SHORT_DOCUMENTS, Work};
 use self::driver::Driver;
@@ -39,7 +41,6 @@ use super::plan::{AccessPath, Planner};
 use super::query::{PageLimits, Query};
 use super::selection::Selection;
 use super::totals::Totals;
-use crate::error::Result;
 use crate::shard::{Meter, ShardReader};
 
 /// The number of examined bytes after which a node ends its page. A document counts once for each

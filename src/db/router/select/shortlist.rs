@@ -70,10 +70,10 @@ impl Shortlist {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_storage::engine::Direction;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::storage::Direction;
 
     proptest! {
         #[test]

@@ -3,14 +3,14 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Value, Version};
 
 use super::candidate::Position;
 use super::context::{Context, Work};
 use super::driver::Driver;
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::router::merge::{ReadItem, stored_key};
-use crate::types::{Value, Version};
 
 /// What a source has at its current position.
 pub(super) enum Head {

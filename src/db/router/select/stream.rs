@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BinaryHeap, VecDeque};
 
+use kvstore_core::error::Result;
+
 use super::candidate::{Candidate, Position, Verdict};
 use super::context::Context;
 use super::entries::RangeScan;
-use crate::error::Result;
 use crate::router::plan::AccessPath;
 use crate::shard::DOCUMENT_COST;
 

@@ -4,7 +4,9 @@
 //! therefore attempted only if it is likely to be the cheapest plan, and to finish within its
 //! budget. Otherwise the merge counts page by page.
 
+use kvstore_core::error::Result;
 use kvstore_json::sort_key_len;
+use kvstore_storage::engine::Direction;
 use smallvec::SmallVec;
 
 use super::candidate::Position;
@@ -12,11 +14,9 @@ use super::competition::HEAD_START;
 use super::context::Context;
 use super::entries::PathScan;
 use super::{PAGE_BYTES_MAX, TOTALS_BYTES_MAX, UsedPaths};
-use crate::error::Result;
 use crate::router::plan::AccessPath;
 use crate::router::totals::{EntryTotals, Totals};
 use crate::shard::{DOCUMENT_COST, DocumentFetcher, ScannedRow, document_rows};
-use crate::storage::Direction;
 
 /// The most that the estimated cost of all shards may be, as a multiple of a page's budget.
 const PAGE_BUDGETS_MAX: u64 = 5;

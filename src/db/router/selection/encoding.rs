@@ -1,12 +1,12 @@
 //! Encodes a selection for peers and for the fingerprint in page tokens. `remote/pages.rs` describes
 //! the format.
 
+use kvstore_core::cluster::INDEX_FIELDS_MAX;
+use kvstore_core::command::fields::{read_bool, read_count, read_many, read_text};
 use kvstore_json::{Field, FieldTest, MembershipTest, Pointer, Test};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::{Aggregation, Order, ROWS_MAX, Selection};
-use crate::cluster::INDEX_FIELDS_MAX;
-use crate::command::fields::{read_bool, read_count, read_many, read_text};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// The codes of the membership tests. Releases without `Capability::ContainsAny` reject the last.
 const CONTAINS: u8 = 0;

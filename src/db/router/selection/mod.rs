@@ -5,14 +5,14 @@ mod encoding;
 
 use std::fmt;
 
+use kvstore_core::cluster::INDEX_FIELDS_MAX;
+use kvstore_core::types::Value;
 use kvstore_json::{
     Collation, Field, FieldTest, MembershipTest, Pointer, SORT_KEY_BYTES_MAX, project, select,
 };
 
 use super::Aggregation;
-use crate::cluster::INDEX_FIELDS_MAX;
 use crate::state_machine::indexes::rows::split_sort_keys;
-use crate::types::Value;
 
 /// Maximum number of rows that one node examines for one page.
 const ROWS_MAX: usize = 100_000;

@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvstore_core::command::etcd::{KeySpan, RangeQuery, Record, Revision};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Key;
+use kvstore_storage::util::coding::Cursor;
 use tokio::time::{Instant, sleep};
 
 use super::{BACKOFF_MAX, Snapshot, SnapshotGuard, new_id};
-use crate::command::etcd::{KeySpan, RangeQuery, Record, Revision};
-use crate::error::{Error, Reason, Result};
 use crate::router::etcd::EtcdResult;
 use crate::router::{EtcdFailure, Freshness, RangeReader, Router};
 use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow};
-use crate::types::Key;
-use crate::util::coding::Cursor;
 
 /// How long an export waits for a quorum. This outlasts an ordinary election.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);

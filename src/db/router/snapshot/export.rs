@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
 use super::{Snapshot, snapshot_gone_error};
-use crate::error::Result;
 use crate::raft::state::views::View;
 use crate::router::offload::blocking;
 use crate::router::remote::ReadResult;
@@ -14,7 +15,6 @@ use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::shard::export::{ExportPage, ExportRequest, export};
-use crate::types::ShardId;
 
 impl Snapshot {
     /// Returns the shards of the snapshot, in order.

@@ -9,19 +9,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kvstore_core::error::{Kind, Result};
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::KeyRange;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{BACKOFF_MAX, FIRST_BACKOFF, Snapshot, SnapshotGuard, new_id};
-use crate::error::{Kind, Result};
 use crate::raft::state::views::View;
 use crate::router::remote::EncounteredLock;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, PageLimits, Query, Router};
 use crate::state_machine::locks::locks_in;
-use crate::storage::KeyRange;
-use crate::types::ShardId;
 
 /// Maximum number of views that one snapshot discards because of cross-shard transactions.
 const ATTEMPTS: u32 = 3;

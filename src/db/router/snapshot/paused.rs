@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
-use crate::error::{Error, Reason, Result};
 use crate::node::{Admission, pause_writes};
 use crate::router::Router;
 use crate::router::remote::{ReadRequest, ReadResponse, ReadResult, Step};
 use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo};
-use crate::types::ShardId;
 
 impl Router {
     /// Raises a write barrier on those of `shards` that this node leads.

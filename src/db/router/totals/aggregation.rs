@@ -3,12 +3,12 @@
 //! An extract starts with the group's value (slice, empty: missing). For each field, it then has a
 //! byte that is 0 if the document is skipped, or 1 before a decimal or a time (slice).
 
+use kvstore_core::command::fields::{read_bool, read_many, read_text};
+use kvstore_core::error::{Error, Result};
 use kvstore_json::{Collation, Field, is_time, select_fields};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::decimal::{DIGITS_MAX, Decimal, PLACES_MAX, RangeError};
-use crate::command::fields::{read_bool, read_many, read_text};
-use crate::error::{Error, Result};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum size of the JSON text of one group's value.
 pub(super) const VALUE_BYTES_MAX: usize = 1 << 10;

@@ -1,12 +1,12 @@
 //! The running totals of one field in one group.
 
+use kvstore_core::command::fields::read_text;
 use kvstore_json::{Collation, Field, is_time};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::aggregation::TIME_BYTES_MAX;
 use super::decimal::{Decimal, PLACES_MAX};
 use super::sum::Sum;
-use crate::command::fields::read_text;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// The final totals of one field in one group, as JSON text.
 #[derive(Debug, Default, PartialEq, Eq)]

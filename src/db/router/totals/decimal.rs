@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use crate::util::coding::{Cursor, put_varint};
+use kvstore_storage::util::coding::{Cursor, put_varint};
 
 /// Maximum number of significant digits in a document's number.
 pub(super) const DIGITS_MAX: usize = 38;

@@ -5,13 +5,13 @@
 
 use std::collections::HashMap;
 
+use kvstore_core::error::Result;
 use kvstore_json::{Collation, Field, is_exact_sort_key, push_number_of_sort_key};
+use kvstore_storage::util::coding::{Cursor, put_slice};
 
 use super::cell::Cell;
 use super::decimal::Decimal;
 use super::{Aggregation, GROUP_BYTES, Totals, malformed, set_group_key};
-use crate::error::Result;
-use crate::util::coding::{Cursor, put_slice};
 
 /// The totals of one shard's matches, which may be added in any order.
 pub(in crate::router) struct EntryTotals<'a> {

@@ -22,7 +22,9 @@ mod token;
 
 use std::collections::HashMap;
 
+use kvstore_core::error::{Error, Reason, Result};
 use kvstore_json::{Field, is_exact_sort_key};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use serde::de::IgnoredAny;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -32,8 +34,6 @@ use self::cell::{Cell, FieldSummary};
 pub(super) use self::entries::EntryTotals;
 pub use self::token::TotalsToken;
 use super::merge::ReadPage;
-use crate::error::{Error, Reason, Result};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum number of groups.
 const GROUPS_MAX: usize = 10_000;

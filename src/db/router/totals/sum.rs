@@ -5,8 +5,9 @@
 
 use std::fmt::Write as _;
 
+use kvstore_storage::util::coding::Cursor;
+
 use super::decimal::{Decimal, Digits, PLACES_MAX, POWERS};
-use crate::util::coding::Cursor;
 
 /// Maximum number of digits before a sum's point. A count has at most 20 digits.
 const INTEGER_DIGITS_MAX: usize = PLACES_MAX + 20;

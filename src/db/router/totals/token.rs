@@ -12,9 +12,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvstore_core::error::{Error, Reason, Result};
 
 use super::{Aggregation, Totals};
-use crate::error::{Error, Reason, Result};
 
 const VERSION: u8 = 1;
 

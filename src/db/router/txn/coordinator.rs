@@ -34,6 +34,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::command::{
+    Attribution, Change, Command, Commit, DetailedStep, Operation, Outcome, Prepare, PrepareNumber,
+    PrepareNumbers, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+};
+use kvstore_core::error::{Error, Kind, Reason, Result};
+use kvstore_core::types::{RequestId, ShardId};
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -45,17 +52,10 @@ use super::super::{Router, rejection_error, wait};
 use super::sub_txns::{
     PreparedSubTxn, SubTxn, participant_findings, participant_results, split_by_shard, with_found,
 };
-use crate::command::{
-    Attribution, Change, Command, Commit, DetailedStep, Operation, Outcome, Prepare, PrepareNumber,
-    PrepareNumbers, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
-};
-use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{random_id, spawn};
 use crate::state_machine::Fingerprint;
 use crate::state_machine::locks::{AGE_RANDOM_BITS, Verdict};
-use crate::types::{RequestId, ShardId};
-use crate::util::time::Timestamp;
 
 /// Time within which the primary shard must commit an attempt.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);

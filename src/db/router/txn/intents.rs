@@ -18,6 +18,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvstore_core::command::TxnId;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use tokio::time::{Instant, sleep};
 
 use super::super::Router;
@@ -25,12 +28,9 @@ use super::super::gather::GatherResult;
 use super::super::remote::{Decisions, EncounteredLock};
 use super::super::shard_map::ShardMap;
 use super::super::typed_read::Read;
-use crate::command::TxnId;
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::shard::{Freshness, ReadHandle};
 use crate::state_machine::locks::Verdict;
-use crate::types::ShardId;
 
 /// Initial backoff before rereading a shard that has yet to apply a decision. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);

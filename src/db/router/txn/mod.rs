@@ -17,6 +17,9 @@ use std::future::Future;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either};
+use kvstore_core::command::{Change, Outcome, Txn, TxnOutcome};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::RequestId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -26,11 +29,8 @@ pub(super) use self::intents::decisions_of;
 use self::orphans::COORDINATED_MAX;
 use super::shard_map::ShardMap;
 use super::{Batch, Router, rejection_error, wait};
-use crate::command::{Change, Outcome, Txn, TxnOutcome};
-use crate::error::{Error, Reason, Result};
 use crate::raft::types::spawn;
 use crate::state_machine::Fingerprint;
-use crate::types::RequestId;
 
 /// Number of copies of a transaction in a coordinator's memory: the original, and the per-shard
 /// sub-transactions.

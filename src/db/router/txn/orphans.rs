@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::command::{PrepareNumbers, TxnId, TxnStep};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
 use super::super::Router;
-use crate::command::{PrepareNumbers, TxnId, TxnStep};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::shard::Shard;
 use crate::state_machine::locks::{Decision, PreparedTxn};
-use crate::types::ShardId;
 
 /// Maximum lifetime of a coordinator, regardless of the client's deadline. A coordinator that ran
 /// longer could resend Commit after the commit record was deleted, and apply the transaction twice.

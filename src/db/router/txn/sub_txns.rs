@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::super::shard_map::ShardMap;
-use crate::command::{
+use kvstore_core::command::{
     OperationError, OperationResult, OperationViolation, ParticipantResults, PrepareNumber,
     PreparedResult, QuotaFindings, Txn, TxnOutcome,
 };
-use crate::types::{Key, ShardId};
-use crate::util::time::Timestamp;
+use kvstore_core::types::{Key, ShardId};
+use kvstore_storage::util::time::Timestamp;
+
+use super::super::shard_map::ShardMap;
 
 /// The part of a transaction that belongs to one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -146,9 +147,12 @@ pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<PreparedSubTxn>) -
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::command::{
+        Condition, FoundValue, Operation, Predicate, QuotaLimit, QuotaViolation,
+    };
+    use kvstore_core::types::{Value, Version};
+
     use super::*;
-    use crate::command::{Condition, FoundValue, Operation, Predicate, QuotaLimit, QuotaViolation};
-    use crate::types::{Value, Version};
 
     const SLICES: ShardMap = ShardMap::ungrouped(0, 2);
 

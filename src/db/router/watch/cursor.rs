@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
+
 use super::READ_WITHIN;
 use super::feed::{ChangeList, Feed};
 use super::position::Position;
 use crate::budget::Account;
-use crate::error::Result;
 use crate::router::remote::ShardChanges;
 use crate::router::shard_map::ShardMap;
 use crate::router::{Freshness, Router};
 use crate::state_machine::Changes;
-use crate::types::ShardId;
 
 /// A watcher's position in one shard's change log.
 pub(super) struct Cursor {

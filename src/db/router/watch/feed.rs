@@ -20,6 +20,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, Semaphore};
@@ -31,7 +33,6 @@ use super::index::Index;
 use super::large_changes::LargeChanges;
 use super::position::{Lookups, Position, checksum};
 use crate::budget::Account;
-use crate::error::{Error, Reason, Result};
 use crate::router::gather::GatherResult;
 use crate::router::remote::ShardChanges;
 use crate::router::shard_map::ShardMap;
@@ -39,7 +40,6 @@ use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::etcd::{EtcdEvent, decode_revision};
 use crate::state_machine::{Changes, Event, decode_events, is_resync_marker};
-use crate::types::ShardId;
 
 /// Total size of a node's buffers of recent changes, before scaling to the node's memory. It is
 /// divided evenly among all shards.

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::command::etcd::KeySpan;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, ShardId, beyond_prefix};
+use kvstore_storage::engine::KeyRange;
 use xxhash_rust::xxh64::Xxh64;
 
-use crate::command::etcd::KeySpan;
-use crate::error::{Error, Reason, Result};
 use crate::router::shard_map::ShardMap;
-use crate::storage::KeyRange;
-use crate::types::{Key, ShardId, beyond_prefix};
 
 /// A key range with an exclusive end. An end of `None` is unbounded.
 type Range = (Vec<u8>, Option<Vec<u8>>);

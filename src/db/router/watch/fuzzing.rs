@@ -2,9 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvstore_core::error::Reason;
 
 use super::token::Token;
-use crate::error::Reason;
 
 /// Fuzzes the token decoder. The input is used both as a token's text and as its binary contents
 /// with a correct checksum, because mutations would otherwise never reach the fields.

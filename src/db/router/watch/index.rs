@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
+use kvstore_core::types::{ShardId, beyond_prefix};
+use kvstore_storage::engine::KeyRange;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use xxhash_rust::xxh64::{Xxh64, xxh64};
 
 use super::feed::{Change, Hub};
 use super::filter::Filter;
-use crate::storage::KeyRange;
-use crate::types::{ShardId, beyond_prefix};
 
 /// Hash seeds. Keys and prefixes use different seeds, so that equal text gives different hashes.
 const KEYS: u64 = 0;
@@ -212,10 +212,11 @@ fn index_keys(filter: &Filter) -> Option<Vec<IndexKey>> {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::types::{Key, Version};
+
     use super::*;
     use crate::router::watch::feed::EtcdEvents;
     use crate::state_machine::{Event, EventKind};
-    use crate::types::{Key, Version};
 
     const SHARD: ShardId = ShardId(3);
 

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use kvstore_core::types::ShardId;
 use parking_lot::Mutex;
 
 use super::feed::{Change, ChangeList};
 use crate::state_machine::Changes;
-use crate::types::ShardId;
 
 const LARGE_BYTES_MIN: usize = 1 << 20;
 

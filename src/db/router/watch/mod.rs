@@ -51,6 +51,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select;
+use kvstore_core::error::Result;
 use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep};
 
@@ -68,7 +69,6 @@ use super::query::Query;
 use super::selection::Selection;
 use super::shard_map::ShardMap;
 use crate::budget::Account;
-use crate::error::Result;
 use crate::state_machine::Event;
 
 /// Target size of the changes in a message. A single change may exceed it.

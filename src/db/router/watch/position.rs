@@ -10,17 +10,17 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::error::{Error, Reason, Result};
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::Changes;
-use crate::types::ShardId;
 
 /// Maximum number of rows that a node reads concurrently to compute their checksums.
 const READS_MAX: usize = 16;

@@ -2,16 +2,16 @@
 //!
 //! The scan always reads the current layout, even while the cursors are still in an earlier layout.
 
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{Direction, KeyRange};
 use tokio::time::Instant;
 
 use super::cursor::Milestone;
 use super::{READ_WITHIN, WatchMessage, Watcher};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::router::Router;
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};
-use crate::storage::{Direction, KeyRange};
 
 /// Page limits of the initial scan.
 const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 256 << 10 };

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use kvstore_core::error::{Error, Reason, Result};
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
@@ -11,7 +12,6 @@ use super::cursor::{Cursor, Milestone};
 use super::index::Registration;
 use super::token::Token;
 use super::{BEGIN_POLL, Filter, Position, Start, TOKEN_EVERY, Watcher};
-use crate::error::{Error, Reason, Result};
 use crate::router::Router;
 use crate::router::shard_map::ShardMap;
 

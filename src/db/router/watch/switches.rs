@@ -7,19 +7,19 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use kvstore_core::cluster::{ChangePosition, ShardGroups, SwitchRecord};
+use kvstore_core::error::Result;
+use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
 use super::cursor::Cursor;
 use super::feed::READ_BYTES;
 use super::{Position, Watcher};
-use crate::cluster::{ChangePosition, ShardGroups, SwitchRecord};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::delivery::TRANSFER_MAX;
 use crate::router::Router;
 use crate::router::shard_map::ShardMap;
 use crate::state_machine::Changes;
-use crate::types::ShardId;
 
 /// Returns the position of `shard`, given the `positions` of all shards of its layout `groups`.
 fn position_of(shard: ShardId, groups: ShardGroups, positions: &[ChangePosition]) -> Position {

@@ -18,13 +18,13 @@ use std::num::NonZeroU32;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::coding::{Cursor, put_varint};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
 use super::position::Position;
-use crate::error::{Error, Reason, Result};
 use crate::router::shard_map::ShardMap;
-use crate::util::coding::{Cursor, put_varint};
 
 /// The first byte of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -105,6 +105,7 @@ impl ChangeBatch {
 mod tests {
     use std::num::NonZeroU32;
 
+    use kvstore_core::types::{Key, Version};
     use uuid::Uuid;
 
     use super::*;
@@ -113,7 +114,6 @@ mod tests {
     use crate::router::watch::feed::EtcdEvents;
     use crate::router::watch::token::Format;
     use crate::state_machine::{Event, EventKind};
-    use crate::types::{Key, Version};
 
     /// Returns a batch of changes to the keys `a` and `b`. All filters get the same fingerprint.
     fn batch(prefix: &str, ids: &[u64], next: Option<u64>) -> ChangeBatch {

@@ -4,12 +4,15 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
+use kvstore_core::command::{PrepareNumber, TxnId};
+use kvstore_core::error::Result;
+use kvstore_core::types::{ShardId, Version};
+use kvstore_storage::engine::{Direction, Reader};
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{ExportOutcome, ExportRequest, ExportedRow, PageWriter, fill, page_bytes};
-use crate::cluster::{HistoryCatalog, HistoryPolicy};
-use crate::command::{PrepareNumber, TxnId};
-use crate::error::Result;
 use crate::raft::state::views::View;
 use crate::state_machine::key_history::IntentChange;
 use crate::state_machine::key_history::rows::{
@@ -18,9 +21,6 @@ use crate::state_machine::key_history::rows::{
 };
 use crate::state_machine::last_version;
 use crate::state_machine::locks::{Verdict, locked_rows, prepared_before};
-use crate::storage::{Direction, Reader};
-use crate::types::{ShardId, Version};
-use crate::util::time::Timestamp;
 
 /// Separates the versions in a view from the versions that are recorded later. The default precedes
 /// all versions.

@@ -4,9 +4,13 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{HistoryCatalog, HistoryPolicy};
-use crate::command::{KeyHistoryCommand, Outcome};
-use crate::error::{Error, Reason, Result};
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
+use kvstore_core::command::{KeyHistoryCommand, Outcome};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, beyond_prefix};
+use kvstore_storage::engine::{Direction, KeyRange, Reader, Step};
+use kvstore_storage::util::time::Timestamp;
+
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::shard::{ReadHandle, Shard, key_text};
@@ -14,10 +18,7 @@ use crate::state_machine::key_history::rows::{
     TIMELINE, Timeline, VERSION, malformed, read_timeline, row_prefix,
 };
 use crate::state_machine::record::{StoredDocument, document_key};
-use crate::storage::{Direction, KeyRange, Reader, Step};
 use crate::test_mode::is_unit_test;
-use crate::types::{Key, beyond_prefix};
-use crate::util::time::Timestamp;
 
 /// The number of bytes after which a step stops reading.
 const STEP_BYTES_MAX: usize = 1 << 20;

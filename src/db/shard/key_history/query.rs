@@ -3,12 +3,13 @@
 
 use std::cmp::Reverse;
 
-use crate::command::TtlSeconds;
-use crate::command::fields::read_key;
+use kvstore_core::command::TtlSeconds;
+use kvstore_core::command::fields::read_key;
+use kvstore_core::types::{Key, ShardId, Version};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
+use kvstore_storage::util::time::Timestamp;
+
 use crate::state_machine::key_history::rows::VersionRow;
-use crate::types::{Key, ShardId, Version};
-use crate::util::coding::{Cursor, put_slice, put_varint};
-use crate::util::time::Timestamp;
 
 /// An upper bound for the numbers and the framing of one item.
 const ITEM_BYTES: usize = 80;

@@ -5,13 +5,16 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvstore_core::command::Attribution;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, ShardId, Version, beyond_prefix};
+use kvstore_storage::engine::{Direction, KeyRange, Reader, Scan, Step};
+use kvstore_storage::util::time::Timestamp;
 
 use super::query::{
     RetainedVersion, VersionDetail, VersionFilter, VersionItem, VersionPage, VersionPosition,
     VersionQuery, VersionScope, VersionTask, VersionedKey, seconds, value_bytes,
 };
-use crate::command::Attribution;
-use crate::error::Result;
 use crate::shard::{ReadHandle, decode, key_text};
 use crate::state_machine::key_history::rows::{
     CLOCK, HistoryRowKey, Timeline, VersionOperation, VersionRow, malformed, read_timeline,
@@ -19,9 +22,6 @@ use crate::state_machine::key_history::rows::{
 };
 use crate::state_machine::locks::{Lock, lock_of, locks_in};
 use crate::state_machine::record::document_key;
-use crate::storage::{Direction, KeyRange, Reader, Scan, Step};
-use crate::types::{Key, ShardId, Version, beyond_prefix};
-use crate::util::time::Timestamp;
 
 /// A node ends a page after it has read this many bytes.
 const WORK_BYTES_MAX: usize = 32 << 20;

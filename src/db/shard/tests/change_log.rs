@@ -1,7 +1,8 @@
 //! Tests of a shard's change log.
 
+use kvstore_core::command::ChangeLogUpdate;
+
 use super::*;
-use crate::command::ChangeLogUpdate;
 use crate::shard::ChangeLogLimits;
 use crate::state_machine::{Event, EventKind, decode_events};
 

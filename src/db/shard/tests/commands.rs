@@ -1,7 +1,8 @@
 //! Tests of commands, applied individually and in group commits.
 
+use kvstore_storage::engine::Durability;
+
 use super::*;
-use crate::storage::Durability;
 
 fn stored(version: u64) -> Outcome {
     Outcome::Put { version: Version(version) }
@@ -207,7 +208,7 @@ fn request_row_without_a_fingerprint_matches_any_write_of_its_kind() {
         ("put", b"\x01\x07\0\0\0\0\0\0\0"),
         ("mismatch", b"\x04\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0"),
     ];
-    let mut batch = storage::WriteBatch::new();
+    let mut batch = engine::WriteBatch::new();
     for (id, row) in rows {
         let id = RequestId::new(id).expect("an id");
         batch.put(&[&record::request_key(&id)], &[row], None);
@@ -471,7 +472,7 @@ fn malformed_rows_report_corruption_without_affecting_other_rows() {
     bench.put("b", "1");
     bench.run(with_id("id", put("c", "1")));
     let engine = bench.shard().engine().expect("is open");
-    let mut batch = storage::WriteBatch::new();
+    let mut batch = engine::WriteBatch::new();
     batch.put(&[&record::document_key(b"a")], &[b"\x09 no document"], None);
     batch.put(&[&record::request_key(&RequestId::new("id").expect("an id"))], &[b"\x09"], None);
     engine.write(&batch, Durability::None).expect("writes");

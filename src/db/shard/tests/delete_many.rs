@@ -1,7 +1,8 @@
 //! Tests of the bulk delete command.
 
+use kvstore_core::command::ChangeLogUpdate;
+
 use super::*;
-use crate::command::ChangeLogUpdate;
 use crate::state_machine::{Event, EventKind, decode_events};
 
 fn delete_many(names: &[&str], upto: Option<Version>) -> Change {

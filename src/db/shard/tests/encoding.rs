@@ -3,12 +3,13 @@
 
 use std::path::Path;
 
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::engine::{Durability, Environment as _, WriteBatch};
+use kvstore_storage::util::fs::FileSystem as _;
+use kvstore_storage::util::fs::sim::SimFileSystem;
+
 use super::*;
 use crate::state_machine::{ShardHeader, apply_entry};
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-use crate::storage::{Durability, Environment as _, WriteBatch};
-use crate::util::fs::FileSystem as _;
-use crate::util::fs::sim::SimFileSystem;
 
 const TEXT: &str = r#"{"name": "John"}"#;
 
@@ -26,7 +27,7 @@ fn batch(engine: &dyn StorageEngine) -> WriteBatch {
         engine,
         &ShardHeader::default(),
         stamp,
-        crate::command::EntryRules::Version4,
+        kvstore_core::command::EntryRules::Version4,
         [&command].into_iter(),
     )
     .expect("applies")

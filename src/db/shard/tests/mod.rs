@@ -15,16 +15,16 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::command::{Outcome, TtlSeconds};
+use kvstore_core::types::{REQUEST_ID_KEPT, RequestId};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::util::time::{Clock, ManualClock};
+use kvstore_storage::wal::Level;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use super::*;
-use crate::command::{Outcome, TtlSeconds};
 use crate::node::testing::{BUDGET_BYTES, DEADLINE, Files, TestReplica};
-use crate::storage::memory::MemoryEnvironment;
-use crate::types::{REQUEST_ID_KEPT, RequestId};
-use crate::util::time::{Clock, ManualClock};
-use crate::wal::Level;
 
 /// The tests' start time, late enough that a test can set the clock back.
 const NOON: Timestamp = Timestamp::from_millis(1_000_000_000);

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_storage::engine::testing::property;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::storage::testing::property;
 
 const ROUNDS_MAX: usize = 20;
 const COMMANDS_MAX: usize = 12;

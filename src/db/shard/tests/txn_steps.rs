@@ -1,11 +1,12 @@
 //! Tests of the two-phase commit steps on a single shard.
 
-use super::*;
-use crate::command::{
+use kvstore_core::command::{
     ChangeLogUpdate, Commit, CommitDecision, Condition, EntryRules, Operation, OperationError,
     OperationResult, ParticipantResults, Predicate, Prepare, PrepareNumber, PreparedResult, Txn,
     TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
+
+use super::*;
 use crate::state_machine::{EventKind, ShardHeader, apply_entry, decode_events};
 
 const ID: TxnId = TxnId(7);
@@ -69,7 +70,11 @@ impl Bench {
     }
 
     fn has_locks(&self) -> bool {
-        !self.read_handle().locks_in(crate::storage::KeyRange::ALL).expect("reads").is_empty()
+        !self
+            .read_handle()
+            .locks_in(kvstore_storage::engine::KeyRange::ALL)
+            .expect("reads")
+            .is_empty()
     }
 }
 
@@ -306,7 +311,7 @@ fn primary_rejects_commit_outside_its_time_window() {
 fn retry_of_a_request_id_must_also_arrive_within_its_time_window() {
     let bench = Bench::new();
     let with_id = |id| Command {
-        request_id: Some(crate::types::RequestId::new("once").expect("an id")),
+        request_id: Some(kvstore_core::types::RequestId::new("once").expect("an id")),
         ..step(TxnStep::Commit(commit(id, "a", "2")))
     };
     bench.run(with_id(ID));

@@ -12,14 +12,15 @@ mod survey;
 mod tests;
 mod work;
 
+use kvstore_core::error::Result;
+use kvstore_core::types::{ShardId, beyond_prefix};
+use kvstore_storage::engine::{KeyRange, Reader};
+
 pub use self::report::{Folder, REPORT_BYTES_MAX, Size, UsageReport};
 use self::survey::Survey;
 use self::work::{Allowance, SEEK_WORK, scan_work};
 use super::ReadHandle;
-use crate::error::Result;
 use crate::state_machine::record::document_key;
-use crate::storage::{KeyRange, Reader};
-use crate::types::{ShardId, beyond_prefix};
 
 /// Selects the folders to measure.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,13 +9,14 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::{Direction, KeyRange, RangeSize, Reader, Step};
+use kvstore_storage::util::caching::without_caching;
+
 use super::report::{Folder, REPORT_BYTES_MAX, Size, UsageReport};
 use super::work::{Allowance, SEEK_WORK, scale, scan_work};
 use super::{UsageQuery, rows_end};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::record::{StoredDocument, document_key};
-use crate::storage::{Direction, KeyRange, RangeSize, Reader, Step};
-use crate::util::caching::without_caching;
 
 /// The work of counting the sample before a stratum.
 const SAMPLE_WORK: u64 = 64;

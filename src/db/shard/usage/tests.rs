@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvstore_core::types::{Value, Version};
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::{Durability, Environment, StorageEngine, WriteBatch};
+use kvstore_storage::util::fs::RealFileSystem;
 use xxhash_rust::xxh64::xxh64;
 
 use super::*;
 use crate::state_machine::record::document_header;
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
-use crate::types::{Value, Version};
-use crate::util::fs::RealFileSystem;
 
 /// Shards, and the true size of each folder.
 struct Store {

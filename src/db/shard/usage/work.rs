@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use kvstore_storage::engine::RangeSize;
 use tokio::time::Instant;
-
-use crate::storage::RangeSize;
 
 /// The work of opening a scan, or of reading the engine's statistics.
 pub(super) const SEEK_WORK: u64 = 100;

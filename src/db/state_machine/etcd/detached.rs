@@ -10,18 +10,20 @@
 
 use std::ops::Range;
 
+use kvstore_core::command::etcd::{
+    EtcdError, EtcdOutcome, EtcdResponse, RangeResult, Record, Revision,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Key;
+use kvstore_storage::engine::{RESERVED_PREFIX, Reader};
 use sha2::{Digest as _, Sha256};
 
 use super::PAGE_BYTES;
-use crate::command::etcd::{EtcdError, EtcdOutcome, EtcdResponse, RangeResult, Record, Revision};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::entry_batch::EntryBatch;
 use crate::state_machine::events::detach_previous;
 use crate::state_machine::record::{RowKey, StoredDocument};
 use crate::state_machine::{ChangeLogBounds, malformed};
-use crate::storage::{RESERVED_PREFIX, Reader};
 use crate::test_mode::is_unit_test;
-use crate::types::Key;
 
 /// The key prefix of the rows.
 const DETACHED: [u8; 2] = [RESERVED_PREFIX, b'q'];

@@ -6,18 +6,19 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::command::etcd::{EtcdError, EtcdResponse, Revision};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Version;
+use kvstore_storage::engine::{Direction, Durability, KeyRange, StorageEngine};
+
 use super::index::{INDEX, INDEX_END, index_key};
 use super::{Verdict, detached};
-use crate::command::etcd::{EtcdError, EtcdResponse, Revision};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::change_log::change_key;
 use crate::state_machine::events::{EventSummary, summarize_revision};
 use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::record::CHANGES_END;
 use crate::state_machine::{ChangeLogBounds, CommandBatch, ShardHeader};
-use crate::storage::{Direction, Durability, KeyRange, StorageEngine};
-use crate::types::Version;
 
 /// One command stops trimming after this many events or bytes of changes. All replicas must stop at
 /// the same change, so changing these needs a new cluster version.

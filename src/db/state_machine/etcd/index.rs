@@ -7,10 +7,11 @@
 //! UTF-8 never contains `ff`, so adding 1 frees `00` as a terminator and preserves the key order.
 //! The index holds no values, which makes counts and key listings cheap.
 
-use crate::command::etcd::{RecordMeta, Revision};
-use crate::error::{Error, Reason, Result};
+use kvstore_core::command::etcd::{RecordMeta, Revision};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::engine::{Direction, KeyRange, RESERVED_PREFIX, Reader, Scan};
+
 use crate::state_machine::record::{RowKey, StoredDocument};
-use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader, Scan};
 
 /// The key prefix of the index, and the exclusive end of its range.
 pub(super) const INDEX: [u8; 2] = [RESERVED_PREFIX, b'p'];

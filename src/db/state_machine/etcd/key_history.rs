@@ -1,20 +1,20 @@
 //! Lists the puts and deletes of one key from the revision index.
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::{
+    EtcdError, EtcdOutcome, EtcdResponse, RangeResult, Record, RecordMeta, Revision,
+};
+use kvstore_core::command::fields::{read_bool, read_count, read_key};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Value};
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::PAGE_BYTES;
 use super::index::{index_key, meta_of, parse};
 use super::keyspace::{Keyspace, LiveKey, RecentWrites};
-use crate::command::etcd::{
-    EtcdError, EtcdOutcome, EtcdResponse, RangeResult, Record, RecordMeta, Revision,
-};
-use crate::command::fields::{read_bool, read_count, read_key};
-use crate::error::Result;
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::work::WorkBudget;
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::{Key, Value};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// A read of one page of a key's history. Needs `Capability::EtcdKeyHistory`.
 #[derive(Debug, Clone, PartialEq, Eq)]

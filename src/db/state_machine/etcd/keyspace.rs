@@ -13,20 +13,20 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use kvstore_core::command::EntryRules;
+use kvstore_core::command::etcd::{
+    EtcdError, KeySpan, RangeCollector, RangeQuery, RangeResult, Record, RecordMeta, Revision,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, Value};
+use kvstore_storage::engine::{KeyRange, Reader};
 use smallvec::SmallVec;
 
 use super::scan::{KeyScan, ScanMode};
 use super::superseded::SupersededRecords;
-use crate::command::EntryRules;
-use crate::command::etcd::{
-    EtcdError, KeySpan, RangeCollector, RangeQuery, RangeResult, Record, RecordMeta, Revision,
-};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::record::{StoredDocument, document_key};
 use crate::state_machine::work::WorkBudget;
 use crate::state_machine::{ChangeLogBounds, malformed};
-use crate::storage::{KeyRange, Reader};
-use crate::types::{Key, Value};
 
 /// The charge for examining one row of the index or of a layer. An entry can examine about half a
 /// million. Changing it needs a new cluster version.

@@ -19,6 +19,17 @@ mod txn;
 
 use std::collections::BTreeSet;
 
+use kvstore_core::command::etcd::{
+    EtcdCommand, EtcdError, EtcdOutcome, EtcdResponse, EtcdTxn, Record, RecordMeta, Revision,
+    is_etcd_key,
+};
+use kvstore_core::command::{
+    Change, EntryRules, LeaseBacklog, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Operation,
+    Outcome, QuotaViolation, Txn, Update,
+};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId, Value, Version};
+
 use self::detached::Detacher;
 pub use self::detached::read_detached;
 pub(crate) use self::history::raise_revision;
@@ -35,16 +46,6 @@ pub use super::events::{EtcdEvent, decode_revision};
 use super::memory::KEY_OVERHEAD_BYTES;
 use super::record::{StoredDocument, revised_header};
 use super::{CommandBatch, Removal, malformed};
-use crate::command::etcd::{
-    EtcdCommand, EtcdError, EtcdOutcome, EtcdResponse, EtcdTxn, Record, RecordMeta, Revision,
-    is_etcd_key,
-};
-use crate::command::{
-    Change, EntryRules, LeaseBacklog, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Operation,
-    Outcome, QuotaViolation, Txn, Update,
-};
-use crate::error::Result;
-use crate::types::{Key, LeaseId, Value, Version};
 
 /// The response to a command, or the reason why it changed nothing.
 type Verdict<T = EtcdResponse> = Result<T, EtcdError>;

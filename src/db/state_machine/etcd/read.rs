@@ -1,12 +1,13 @@
 //! Serves the reads of etcd mode that need no log entry.
 
+use kvstore_core::command::etcd::{EtcdError, EtcdOutcome, EtcdRead, EtcdResponse};
+use kvstore_core::error::Result;
+use kvstore_storage::engine::Reader;
+
 use super::keyspace::{Keyspace, RecentWrites};
 use super::txn::Evaluation;
-use crate::command::etcd::{EtcdError, EtcdOutcome, EtcdRead, EtcdResponse};
-use crate::error::Result;
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::work::WorkBudget;
-use crate::storage::Reader;
 
 /// A page ends once its records have this size.
 pub const PAGE_BYTES: usize = 4 << 20;

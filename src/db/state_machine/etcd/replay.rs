@@ -15,17 +15,17 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::{Record, RecordMeta, Revision};
+use kvstore_core::command::{CopiedRow, Split};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, Version};
+use kvstore_storage::engine::Reader;
+use kvstore_storage::util::time::Timestamp;
 
-use crate::command::etcd::{Record, RecordMeta, Revision};
-use crate::command::{CopiedRow, Split};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::change_log::{ROW_BYTES_MAX, change_key};
 use crate::state_machine::events::{EtcdEvent, HEADER_BYTES, decode_revision, put_revised};
 use crate::state_machine::record::{DOCUMENT, HISTORY, RowKey};
 use crate::state_machine::{ChangeLogBounds, CommandBatch, Removal};
-use crate::storage::Reader;
-use crate::types::{Key, Version};
-use crate::util::time::Timestamp;
 
 /// The row of this change, which does not exist otherwise, stores the staged bounds. It is thus
 /// deleted together with the change log.

@@ -11,19 +11,20 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::command::etcd::{RecordMeta, Revision};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Value;
+use kvstore_storage::engine::{Direction, KeyRange, Reader, Scan};
+
 use super::index::{IndexEntry, IndexScan};
 use super::keyspace::{LiveKey, ROW_COST_BYTES};
-use crate::command::etcd::{RecordMeta, Revision};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::change_log::change_key;
 use crate::state_machine::events::changed_keys;
 use crate::state_machine::record::{
     CHANGES_END, DOCUMENTS_END, RowKey, StoredDocument, document_key,
 };
 use crate::state_machine::work::WorkBudget;
-use crate::storage::{Direction, KeyRange, Reader, Scan};
 use crate::test_mode::is_unit_test;
-use crate::types::Value;
 
 /// A historical scan skips no keys if the changes after its revision exceed this size.
 const LATER_BYTES_MAX: usize = 4 << 20;

@@ -8,18 +8,18 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::{Record, Revision};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Value};
+use kvstore_storage::engine::Reader;
 
 use super::index::next_write;
 use super::keyspace::ROW_COST_BYTES;
 use super::{PAGE_BYTES, detached};
-use crate::command::etcd::{Record, Revision};
-use crate::error::Result;
 use crate::state_machine::change_log::change_key;
 use crate::state_machine::events::decode_revision;
 use crate::state_machine::malformed;
 use crate::state_machine::work::WorkBudget;
-use crate::storage::Reader;
-use crate::types::{Key, Value};
 
 /// The size of the kept records, which covers a page. Changing it needs a new cluster version.
 const UPCOMING_BYTES_MAX: usize = 8 << 20;

@@ -5,15 +5,16 @@
 //! operations, each of which sees the writes that the earlier ones have staged. The caller applies
 //! those writes only if both passes succeed.
 
-use super::Verdict;
-use super::keyspace::{Keyspace, LiveKey};
-use crate::command::etcd::{
+use kvstore_core::command::etcd::{
     Comparison, EtcdError, EtcdOperation, EtcdOperationResult, EtcdPut, EtcdTxn, KeySpan, PutLease,
     RangeQuery, RangeResult, Record, RecordMeta, TxnResult,
 };
-use crate::error::{Error, Result};
+use kvstore_core::error::{Error, Result};
+use kvstore_core::types::{Key, LeaseId};
+
+use super::Verdict;
+use super::keyspace::{Keyspace, LiveKey};
 use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
-use crate::types::{Key, LeaseId};
 
 /// Checks that a put may attach its key to a lease.
 type LeaseCheck<'a> = &'a dyn Fn(LeaseId) -> Result<Verdict<()>>;

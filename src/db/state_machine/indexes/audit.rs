@@ -8,12 +8,12 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_storage::engine::EntryRef;
+use kvstore_storage::util::time::Timestamp;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::rows::{self, CATALOG, END, ENTRY, ShardCatalog, ShardIndex};
 use crate::state_machine::record::{DOCUMENT, StoredDocument};
-use crate::storage::EntryRef;
-use crate::util::time::Timestamp;
 
 /// The name of a fault that belongs to no index. An index name cannot contain parentheses.
 const UNKNOWN_INDEX: &str = "(unknown)";
@@ -92,8 +92,8 @@ pub(crate) struct IndexAudit {
 impl IndexAudit {
     /// Audits all rows of `engine`.
     #[cfg(test)]
-    pub(crate) fn of(engine: &dyn crate::storage::Reader) -> Vec<IndexFault> {
-        use crate::storage::{Direction, KeyRange};
+    pub(crate) fn of(engine: &dyn kvstore_storage::engine::Reader) -> Vec<IndexFault> {
+        use kvstore_storage::engine::{Direction, KeyRange};
 
         let mut audit = Self::default();
         let mut rows = engine.scan(KeyRange::ALL, Direction::Forward).expect("readable");
@@ -175,10 +175,11 @@ impl IndexAudit {
 mod tests {
     use std::sync::Arc;
 
+    use kvstore_core::cluster::IndexDefinition;
+    use kvstore_core::types::{Value, Version};
+
     use super::*;
-    use crate::cluster::IndexDefinition;
     use crate::state_machine::record::{document_key, document_row};
-    use crate::types::{Value, Version};
 
     /// The value and the expiry time of each row.
     type Rows = BTreeMap<Vec<u8>, (Vec<u8>, Option<Timestamp>)>;

@@ -1,18 +1,18 @@
 //! The size of the index rows that a command writes, which a node needs before it proposes the
 //! command. No result depends on stored documents.
 
+use kvstore_core::cluster::{INDEX_FIELDS_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition};
+use kvstore_core::command::{Change, Command, IndexCommand, Operation, Reshard, Split};
+use kvstore_core::types::Value;
 use kvstore_json::SORT_KEY_BYTES_MAX;
 
 use super::entries::{
     DocumentEntries, ELEMENT_ROWS_BYTES_MAX, ROW_BYTES, has_elements, split_terms,
 };
 use super::{BACKFILL_BYTES_MAX, ENTRY_PARSED_BYTES_MAX, ShardCatalog, ShardIndex};
-use crate::cluster::{INDEX_FIELDS_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition};
-use crate::command::{Change, Command, IndexCommand, Operation, Reshard, Split};
 use crate::state_machine::entry::ENTRY_WRITE_BYTES_MAX;
 use crate::state_machine::key_history;
 use crate::state_machine::record::{DOCUMENT, StoredDocument};
-use crate::types::Value;
 
 /// Commands are batched into one entry only up to this [`worst_case`], which leaves room for their
 /// documents. Index rows therefore never defer a plain write, which would reorder a session's writes.

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::cluster::{INDEX_FIELDS_MAX, IndexDefinition};
 use kvstore_json::{Field, SORT_KEY_OVERFLOW, elements, is_container, select};
+use kvstore_storage::util::coding::put_varint;
 use smallvec::SmallVec;
 
 use super::rows::{HASHED, IndexFormat, ShardIndex, split_sort_keys};
-use crate::cluster::{INDEX_FIELDS_MAX, IndexDefinition};
 use crate::injected_bugs::{self, Bug};
-use crate::util::coding::put_varint;
 
 /// An array with more distinct elements gets an overflow entry instead of an entry for each element.
 pub const ELEMENTS_MAX: usize = 128;

@@ -19,7 +19,11 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::cluster::IndexCatalog;
+use kvstore_core::command::{Backfill, IndexCommand};
+use kvstore_core::error::Result;
 use kvstore_json::Field;
+use kvstore_storage::util::time::Timestamp;
 
 pub use self::entries::ELEMENTS_MAX;
 use self::entries::{DocumentEntries, has_elements, split_terms};
@@ -28,11 +32,7 @@ pub use self::rows::{IndexFormat, ShardCatalog, ShardIndex};
 use super::CommandBatch;
 use super::record::RowKey;
 use super::update::json_of;
-use crate::cluster::IndexCatalog;
-use crate::command::{Backfill, IndexCommand};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::util::time::Timestamp;
 
 /// The bytes of documents that one log entry may parse for indexes. A document counts once for each
 /// indexed field, and the arrays and objects of an element index count again (`entries.rs`).

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::IndexCatalog;
+use kvstore_core::error::Result;
+use kvstore_core::types::Key;
+use kvstore_storage::engine::KeyRange;
+
 use super::entries::{DocumentEntries, has_elements};
 use super::{IndexFormat, ShardIndex, cost};
-use crate::cluster::IndexCatalog;
-use crate::error::Result;
 use crate::state_machine::CommandBatch;
 use crate::state_machine::locks::{Lock, Write, lock_key, malformed, visit_locks};
 use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
 use crate::state_machine::update::json_of;
-use crate::storage::KeyRange;
-use crate::types::Key;
 
 /// A shard adds no element index while a prepared transaction could write more element rows.
 const UNRESERVED_BYTES_MAX: usize = 512 << 20;

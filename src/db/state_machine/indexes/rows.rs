@@ -13,15 +13,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use kvstore_core::cluster::{IndexCatalog, IndexDefinition};
+use kvstore_core::command::fields::{read_bool, read_many};
+use kvstore_core::error::{Error, Reason, Result};
 use kvstore_json::{SORT_KEY_END, sort_key_len};
+use kvstore_storage::engine::{RESERVED_PREFIX, Reader};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::entries::{DocumentEntries, split_terms};
-use crate::cluster::{IndexCatalog, IndexDefinition};
-use crate::command::fields::{read_bool, read_many};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::record::RowKey;
-use crate::storage::{RESERVED_PREFIX, Reader};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 pub const CATALOG: [u8; 2] = [RESERVED_PREFIX, b'w'];
 pub const ENTRY: [u8; 2] = [RESERVED_PREFIX, b'x'];

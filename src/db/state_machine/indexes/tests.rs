@@ -3,17 +3,18 @@
 
 mod version_5;
 
-use super::audit::IndexAudit;
-use super::*;
-use crate::cluster::{IndexDefinition, KeyGroups};
-use crate::command::{
+use kvstore_core::cluster::{IndexDefinition, KeyGroups};
+use kvstore_core::command::{
     Change, Command, CommitDecision, EntryRules, Operation, Outcome, Prepare, Txn, TxnId, TxnStep,
     TxnStepResult, decode_proposal, encode_proposal,
 };
+use kvstore_core::types::{Key, ShardId, Value};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
+
+use super::audit::IndexAudit;
+use super::*;
 use crate::state_machine::{EntryEffect, EntryLimit, ShardHeader, apply_entry};
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
-use crate::types::{Key, ShardId, Value};
 
 struct Shard(Arc<dyn StorageEngine>, EntryRules);
 

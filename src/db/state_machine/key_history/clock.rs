@@ -1,5 +1,5 @@
 //! A shard's history clock: the hybrid logical clock (HLC) that dates its versions from cluster
-//! version 7. `internal/core/src/cluster/history_time.rs` defines the times.
+//! version 7. `src/core/cluster/history_time.rs` defines the times.
 //!
 //! Each write raises the clock to the wall time of the node that received it, and takes the result as
 //! its time. A cross-shard transaction takes the latest clock of its shards, and raises all of them
@@ -10,14 +10,15 @@
 //!
 //! The row has the time, and then each offset that exists (8 bytes each, little-endian).
 
+use kvstore_core::cluster::history_time::{epoch_of, in_epoch, wall_of};
+use kvstore_core::error::Result;
+use kvstore_storage::engine::Reader;
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
+
 use super::rows::{CLOCK, malformed};
-use crate::cluster::history_time::{epoch_of, in_epoch, wall_of};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::CommandBatch;
-use crate::storage::Reader;
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
 
 /// The state of a history clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

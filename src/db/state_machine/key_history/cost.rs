@@ -1,12 +1,13 @@
 //! The size of the history rows that a command writes, which a node needs before it proposes the
 //! command. No result depends on stored rows.
 
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
+use kvstore_core::command::{Change, Command, KeyHistoryCommand};
+use kvstore_core::types::Key;
+
 use super::maintenance::STEP_BYTES_MAX;
 use super::timeline::{DROPPED_MAX, TIMELINE_BYTES_MAX, timeline_bytes_max};
-use crate::cluster::{HistoryCatalog, HistoryPolicy};
-use crate::command::{Change, Command, KeyHistoryCommand};
 use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
-use crate::types::Key;
 
 /// The average size of a row's headers, including the policy id and the version in its key.
 const ROW_BYTES: usize = 40;

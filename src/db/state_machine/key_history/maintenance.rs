@@ -3,19 +3,20 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
+use kvstore_core::command::{Attribution, AttributionFields, KeyHistoryCommand, Outcome};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Version};
+use kvstore_storage::util::time::Timestamp;
+
 use super::NewVersion;
 use super::rows::{
     HistoryRowKey, TIMELINE, Timeline, VERSION, VersionOperation, VersionRow, malformed,
     row_prefix, version_key,
 };
-use crate::cluster::{HistoryCatalog, HistoryPolicy};
-use crate::command::{Attribution, AttributionFields, KeyHistoryCommand, Outcome};
-use crate::error::Result;
 use crate::state_machine::locks::{self, Lock};
 use crate::state_machine::txn::LiveDocument;
 use crate::state_machine::{ChangeLogBounds, CommandBatch};
-use crate::types::{Key, Version};
-use crate::util::time::Timestamp;
 
 /// A reconcile step or a purge stops after reading and writing this many bytes. All replicas must
 /// stop at the same key, so changing this needs a new cluster version.

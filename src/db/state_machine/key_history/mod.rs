@@ -17,6 +17,12 @@ mod touches;
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::HistoryPolicy;
+use kvstore_core::command::Attribution;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Value, Version};
+use kvstore_storage::util::time::Timestamp;
+
 pub(crate) use self::clock::HistoryClock;
 use self::new_version::ttl_at;
 pub use self::new_version::{IntentChange, NewVersion};
@@ -26,12 +32,7 @@ use self::rows::{
 use super::locks::Write;
 use super::memory::KEY_OVERHEAD_BYTES;
 use super::{CommandBatch, Lifetime};
-use crate::cluster::HistoryPolicy;
-use crate::command::Attribution;
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::types::{Key, Value, Version};
-use crate::util::time::Timestamp;
 
 /// The key history state of a batch under construction.
 #[derive(Default)]

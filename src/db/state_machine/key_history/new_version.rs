@@ -1,15 +1,15 @@
 //! Derives the rows of a change, for the state machine and for restores of unfinished transactions.
 
+use kvstore_core::cluster::HistoryPolicy;
+use kvstore_core::command::{Attribution, PrepareNumber, TtlSeconds, TxnId};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId, ShardId, Value, Version};
+use kvstore_storage::util::time::Timestamp;
 use smallvec::SmallVec;
 
 use super::rows::{Timeline, TimelineEntry, Touch, VersionOperation, VersionRow};
 use super::timeline::DROPPED_MAX;
-use crate::cluster::HistoryPolicy;
-use crate::command::{Attribution, PrepareNumber, TtlSeconds, TxnId};
-use crate::error::Result;
 use crate::state_machine::locks::{self, PreparedTxn, Verdict, Write};
-use crate::types::{Key, LeaseId, ShardId, Value, Version};
-use crate::util::time::Timestamp;
 
 /// A change that is about to enter the history of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,16 +11,16 @@
 //! contains `ff`, so the versions of a key are adjacent.
 
 use bytes::Bytes;
+use kvstore_core::cluster::HistoryCatalog;
+use kvstore_core::command::{Attribution, TtlSeconds};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{LeaseId, Value, Version};
+use kvstore_storage::engine::{RESERVED_PREFIX, Reader};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 pub use super::timeline::{Timeline, TimelineEntry};
 pub use super::touches::Touch;
-use crate::cluster::HistoryCatalog;
-use crate::command::{Attribution, TtlSeconds};
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::record::RowKey;
-use crate::storage::{RESERVED_PREFIX, Reader};
-use crate::types::{LeaseId, Value, Version};
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// The key of the catalog row.
 pub const CATALOG: [u8; 2] = [RESERVED_PREFIX, b'F'];

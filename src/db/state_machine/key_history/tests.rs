@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvstore_core::command::{AttributionFields, TtlSeconds};
+use kvstore_core::types::LeaseId;
+use kvstore_storage::engine::{Direction, KeyRange, Reader};
 use proptest::prelude::*;
 
 use super::rows::{END, HistoryRowKey, TIMELINE, TimelineEntry, read_catalog, read_version};
 use super::timeline::TIMELINE_BYTES_MAX;
 use super::*;
-use crate::command::{AttributionFields, TtlSeconds};
 use crate::state_machine::record::{StoredDocument, document_key};
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::LeaseId;
 
 /// Returns a policy that keeps versions for 10 seconds.
 pub(crate) fn policy(id: u64, prefix: &str, versions: u32) -> HistoryPolicy {

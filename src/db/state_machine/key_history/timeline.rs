@@ -9,15 +9,15 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::HistoryPolicy;
+use kvstore_core::cluster::history_time::wall_of;
+use kvstore_core::command::fields::read_bool;
+use kvstore_core::types::Version;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+use kvstore_storage::util::time::Timestamp;
 use smallvec::SmallVec;
 
 use super::touches::{EXTRA_TOUCHES_MAX, TOUCH_BYTES_MAX, Touch};
-use crate::cluster::HistoryPolicy;
-use crate::cluster::history_time::wall_of;
-use crate::command::fields::read_bool;
-use crate::types::Version;
-use crate::util::coding::{Cursor, put_varint};
-use crate::util::time::Timestamp;
 
 const ENTRIES_MAX: usize = *HistoryPolicy::VERSIONS.end() as usize;
 

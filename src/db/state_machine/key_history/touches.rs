@@ -3,11 +3,12 @@
 //! From cluster version 7, they follow the timeline's entries. Each has the position of its entry (1),
 //! its history time, and its TTL or 0 (varints).
 
+use kvstore_core::command::TtlSeconds;
+use kvstore_core::types::Version;
+use kvstore_storage::util::coding::{Cursor, put_varint};
+use kvstore_storage::util::time::Timestamp;
+
 use super::timeline::Timeline;
-use crate::command::TtlSeconds;
-use crate::types::Version;
-use crate::util::coding::{Cursor, put_varint};
-use crate::util::time::Timestamp;
 
 /// The number of touches that a timeline keeps, in addition to one for each version. Changing it needs
 /// a new cluster version.

@@ -8,14 +8,15 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::LeaseBacklog;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId};
+use kvstore_storage::util::time::Timestamp;
+
 use super::super::{CommandBatch, Removal};
 use super::rows::{Reference, malformed, member_key, members, reference_key, timer_key};
-use crate::command::LeaseBacklog;
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::key_history::rows::VersionOperation;
-use crate::types::{Key, LeaseId};
-use crate::util::time::Timestamp;
 
 /// One step examines at most this many members of a lease, and stops after this many bytes of values,
 /// index rows and history rows.

@@ -16,19 +16,20 @@ mod tests;
 
 use std::time::Duration;
 
+use kvstore_core::command::{
+    LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
+    TtlSeconds,
+};
+use kvstore_core::error::Result;
+use kvstore_core::types::LeaseId;
+use kvstore_storage::util::time::Timestamp;
+
 use self::members::Work;
 use self::rows::{COUNT, END, LEASE, LeaseRow, decode_count, lease_key, malformed};
 use super::record::RowKey;
 use super::work::WorkBudget;
 use super::{CommandBatch, Removal};
-use crate::command::{
-    LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
-    TtlSeconds,
-};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::types::LeaseId;
-use crate::util::time::Timestamp;
 
 /// After an interruption of service, clients have the lease's TTL to renew, but at most this long.
 const GRACE_MAX: Duration = Duration::from_secs(30);

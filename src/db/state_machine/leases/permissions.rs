@@ -7,12 +7,13 @@
 //! The check is a skip scan, which seeks past each writable prefix, so its cost does not grow with
 //! the number of the user's own keys. Changing a charge needs a new cluster version.
 
+use kvstore_core::command::{LeaseScope, LeaseUser, MIGRATED_OWNER};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId};
+
 use super::super::CommandBatch;
 use super::super::work::WorkBudget;
 use super::rows::members;
-use crate::command::{LeaseScope, LeaseUser, MIGRATED_OWNER};
-use crate::error::Result;
-use crate::types::{Key, LeaseId};
 
 /// The charge for examining one member.
 const MEMBER_BYTES: usize = 256;

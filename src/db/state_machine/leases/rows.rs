@@ -11,13 +11,14 @@
 //! Ids and times in keys are big-endian (8), and numbers in values are little-endian. A split or a
 //! restore copies only lease rows and documents, from which the other rows are rebuilt.
 
+use kvstore_core::command::TtlSeconds;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::{Key, LeaseId};
+use kvstore_storage::engine::{Direction, KeyRange, RESERVED_PREFIX, Reader};
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
+
 use super::super::record::RowKey;
-use crate::command::TtlSeconds;
-use crate::error::{Error, Reason, Result};
-use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader};
-use crate::types::{Key, LeaseId};
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
 
 /// The key prefix of lease rows, and the exclusive end of their range.
 pub const LEASE: [u8; 2] = [RESERVED_PREFIX, b'L'];

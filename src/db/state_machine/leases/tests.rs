@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use kvstore_core::command::{
+    Change, ChangeLogUpdate, Command, CommitDecision, EntryRules, Operation, Outcome, Prepare, Txn,
+    TxnId, TxnStep, TxnStepResult, Update,
+};
+use kvstore_core::types::{Key, RequestId, ShardId, Value};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
+
 use super::super::record::document_key;
 use super::super::{EventKind, ShardHeader, apply_entry, decode_events, read_changes};
 use super::rows::{Timer, lease_count, lease_of, scan_timers};
 use super::*;
-use crate::command::{
-    Change, ChangeLogUpdate, Command, CommitDecision, EntryRules, Operation, Outcome, Prepare, Txn,
-    TxnId, TxnStep, TxnStepResult, Update,
-};
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
-use crate::types::{Key, RequestId, ShardId, Value};
 
 const ID: LeaseId = LeaseId::MIN;
 const LONG_MS: u64 = 3_600_000;

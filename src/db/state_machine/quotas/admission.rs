@@ -9,16 +9,17 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::Quota;
+use kvstore_core::command::{Outcome, QuotaBalance, QuotaLimit, QuotaViolation};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, Value};
+
 use super::PendingTenant;
 use super::cost::VERSION_BYTES;
 use super::rows::LedgerRow;
-use crate::cluster::Quota;
-use crate::command::{Outcome, QuotaBalance, QuotaLimit, QuotaViolation};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::txn::ValidatedOperation;
 use crate::state_machine::{CommandBatch, ShardHeader, indexes};
-use crate::types::{Key, Value};
 
 /// Once an entry has read or parsed this many bytes for full tenants, it assumes that a write which
 /// needs more would add data. Changing it needs a new cluster version.

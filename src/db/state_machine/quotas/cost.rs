@@ -1,14 +1,15 @@
 //! The sizes that quotas count, and the disk space and memory that counting needs.
 
-use crate::cluster::{QuotaCatalog, TENANTS_PER_KEY_MAX};
-use crate::command::{
+use kvstore_core::cluster::{QuotaCatalog, TENANTS_PER_KEY_MAX};
+use kvstore_core::command::{
     Attribution, AttributionFields, Change, Command, IndexCommand, KeyHistoryCommand, QuotaCommand,
 };
+use kvstore_core::types::{KEY_BYTES_MAX, Key};
+use kvstore_storage::util::time::Timestamp;
+
 use crate::state_machine::key_history::rows::{HistoryRowKey, Timeline};
 use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
 use crate::state_machine::record::DOCUMENT;
-use crate::types::{KEY_BYTES_MAX, Key};
-use crate::util::time::Timestamp;
 
 /// Bounds a ledger row, a counter or a mark, besides the name in its key. It counts against the
 /// limits of an entry, so changing it needs a new cluster version.

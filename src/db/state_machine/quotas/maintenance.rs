@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::QuotaCatalog;
+use kvstore_core::command::{QuotaCommand, QuotaMark};
+use kvstore_core::error::Result;
+
 use super::rows::{END, LEDGER, MARK, ShardQuotas, Usage};
-use crate::cluster::QuotaCatalog;
-use crate::command::{QuotaCommand, QuotaMark};
-use crate::error::Result;
 use crate::state_machine::{ChangeLogBounds, CommandBatch};
 
 impl CommandBatch<'_> {

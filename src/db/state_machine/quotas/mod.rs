@@ -16,6 +16,11 @@ pub mod testing;
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::Quota;
+use kvstore_core::command::QuotaMark;
+use kvstore_core::error::Result;
+use kvstore_core::types::Key;
+
 pub(super) use self::admission::check_balances;
 pub use self::cost::backfill_bytes;
 pub(crate) use self::rejection::quota_error;
@@ -23,11 +28,7 @@ use self::rows::{CATALOG, COUNTER, LEDGER, LedgerRow, MARK, PROGRESS, Usage, rea
 use super::key_history::rows::Timeline;
 use super::record::RowKey;
 use super::{CommandBatch, ShardHeader};
-use crate::cluster::Quota;
-use crate::command::QuotaMark;
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::types::Key;
 
 /// The tenants whose counter or mark an entry has changed, or `None` if any may have changed.
 pub(crate) type ChangedTenants = Option<Vec<RowKey>>;

@@ -4,17 +4,18 @@
 //! keys, and proposes the keys that are miscounted. Each replica measures those keys again. The scan
 //! needs no snapshot, because a concurrent write sets the sizes that it changes.
 
+use kvstore_core::cluster::QuotaCatalog;
+use kvstore_core::command::RecountStep;
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, beyond_prefix};
+use kvstore_storage::engine::{Direction, KeyRange, Reader, Step};
+
 use super::cost;
 use super::rows::{LEDGER, LedgerRow};
-use crate::cluster::QuotaCatalog;
-use crate::command::RecountStep;
-use crate::error::Result;
 use crate::state_machine::key_history::rows::{HistoryRowKey, TIMELINE};
 use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::record::{DOCUMENT, RowKey, document_key};
 use crate::state_machine::{CommandBatch, ShardHeader};
-use crate::storage::{Direction, KeyRange, Reader, Step};
-use crate::types::{Key, beyond_prefix};
 
 /// The leader's scan stops after reading this many bytes.
 const SCANNED_BYTES_MAX: usize = 1 << 20;

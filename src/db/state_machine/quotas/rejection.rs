@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::command::{QuotaLimit, QuotaViolation};
-use crate::error::{Cause, Error};
+use kvstore_core::command::{QuotaLimit, QuotaViolation};
+use kvstore_core::error::{Cause, Error};
 
 /// Exceeds the usual deadlines, so that released clients do not retry either.
 const RETRY_AFTER: Duration = Duration::from_mins(1);

@@ -10,15 +10,15 @@
 
 use std::sync::Arc;
 
+use kvstore_core::cluster::{QuotaCatalog, TENANTS_PER_KEY_MAX};
+use kvstore_core::command::QuotaMark;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::beyond_prefix;
+use kvstore_storage::engine::{Direction, KeyRange, RESERVED_PREFIX, Reader};
+use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use smallvec::SmallVec;
 
-use crate::cluster::{QuotaCatalog, TENANTS_PER_KEY_MAX};
-use crate::command::QuotaMark;
-use crate::error::{Error, Reason, Result};
 use crate::state_machine::record::RowKey;
-use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader};
-use crate::types::beyond_prefix;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// The key of the catalog row.
 pub const CATALOG: [u8; 2] = [RESERVED_PREFIX, b'Q'];

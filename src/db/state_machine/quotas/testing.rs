@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{KeyPattern, KeyScope, Quota, QuotaCatalog};
+use kvstore_storage::engine::{Direction, EntryRef, KeyRange, Reader};
+use kvstore_storage::util::coding::Cursor;
 
 use super::cost::VERSION_BYTES;
 use super::rows::{LEDGER, LedgerRow, Usage, read_tenants};
-use crate::cluster::{KeyPattern, KeyScope, Quota, QuotaCatalog};
 use crate::state_machine::key_history::rows::{HistoryRowKey, VersionRow, read_timeline};
 use crate::state_machine::record::{DOCUMENT, StoredDocument};
 use crate::state_machine::{ShardHeader, indexes};
-use crate::storage::{Direction, EntryRef, KeyRange, Reader};
-use crate::util::coding::Cursor;
 
 /// Returns a catalog from scopes with their limits on bytes and keys. A scope with `*` is a pattern.
 pub fn catalog(generation: u64, limits: &[(&str, u64, u64)]) -> QuotaCatalog {

@@ -1,11 +1,11 @@
 //! Tests that each expiry enters exactly one change log during a resharding.
 
+use kvstore_core::command::ChangeLogUpdate;
+use kvstore_storage::engine::Operation;
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::ChangeLogUpdate;
 use crate::injected_bugs::{self, Bug};
-use crate::storage::Operation;
 
 /// These keys have TTLs of 1 to 5 seconds.
 const KEYS: [&str; 5] = ["1", "2", "3", "4", "5"];

@@ -10,15 +10,16 @@ mod steps;
 
 use std::sync::Arc;
 
-use super::row_router::RowRouter;
-use super::*;
-use crate::cluster::ShardLayout;
-use crate::command::{
+use kvstore_core::cluster::ShardLayout;
+use kvstore_core::command::{
     CommitDecision, CopiedRow, LeaseCommand, Prepare, Reshard, Split, Txn, TxnId, TxnStep,
 };
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
-use crate::types::{RequestId, ShardId};
+use kvstore_core::types::{RequestId, ShardId};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
+
+use super::row_router::RowRouter;
+use super::*;
 
 /// The time of all entries, and therefore the origin of copied TTLs.
 const NOW: Timestamp = Timestamp::from_millis(1_000_000);

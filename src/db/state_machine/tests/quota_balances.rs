@@ -1,12 +1,13 @@
 //! Tests that a transaction may free a full tenant, and that no sequence of them makes it grow.
 
-use super::quotas::{ANY, delete, keep_history, set};
-use super::*;
-use crate::cluster::history_time::in_epoch;
-use crate::command::{
+use kvstore_core::cluster::history_time::in_epoch;
+use kvstore_core::command::{
     Attribution, AttributionFields, Commit, DetailedStep, KeyHistoryCommand, Operation,
     ParticipantResults, decode_outcomes, encode_outcomes,
 };
+
+use super::quotas::{ANY, delete, keep_history, set};
+use super::*;
 use crate::state_machine::quotas::testing::audit;
 
 /// Returns a transaction that stores a value of the given size under each key, or deletes the key.

@@ -3,15 +3,16 @@
 
 use std::fmt::Write as _;
 
-use super::*;
-use crate::cluster::{HistoryCatalog, IndexCatalog, IndexDefinition};
-use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdPut, EtcdTxn, PutLease};
-use crate::command::{
+use kvstore_core::cluster::{HistoryCatalog, IndexCatalog, IndexDefinition};
+use kvstore_core::command::etcd::{EtcdCommand, EtcdOperation, EtcdPut, EtcdTxn, PutLease};
+use kvstore_core::command::{
     Commit, IndexCommand, KeyHistoryCommand, LeaseUser, Operation, OperationResult,
     ParticipantResults, Proposal, QuotaCommand, QuotaFindings, QuotaLimit, QuotaMark,
     QuotaViolation, TxnStepResult, Update, decode_outcomes, decode_proposal, encode_outcomes,
     encode_proposal,
 };
+
+use super::*;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::key_history::rows::TIMELINE;
 use crate::state_machine::key_history::tests::policy;
@@ -31,7 +32,8 @@ impl Shard {
 
     /// Completes the expiry index and the recount. Returns the steps.
     fn recount(&self) -> Vec<Command> {
-        let update = crate::command::ChangeLogUpdate { from: 0, expiring: vec![], is_whole: true };
+        let update =
+            kvstore_core::command::ChangeLogUpdate { from: 0, expiring: vec![], is_whole: true };
         self.apply(Change::History(update));
 
         let mut steps = Vec::new();

@@ -1,10 +1,10 @@
 //! Tests the routing, merging and encoding of request id records.
 
+use kvstore_core::cluster::{KeyGroups, slice_of};
 use proptest::prelude::{any, prop_assert_eq, proptest};
 
 use super::super::coverage::{Coverage, HashRange, WrittenRange};
 use super::*;
-use crate::cluster::{KeyGroups, slice_of};
 
 /// Returns one key for each of `count` shards.
 fn key_per_shard(count: u32) -> Vec<Key> {

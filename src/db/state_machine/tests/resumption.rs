@@ -1,11 +1,12 @@
 //! Tests the fencing of checkpoints, and when a target keeps its rows for a later attempt.
 
+use kvstore_core::cluster::{IndexCatalog, IndexDefinition};
+use kvstore_core::command::IndexCommand;
+
 use super::super::leases::rows::lease_of;
 use super::super::resumption::{DROPPED_LEASES_MAX, read_checkpoint};
 use super::quotas::keep_history;
 use super::*;
-use crate::cluster::{IndexCatalog, IndexDefinition};
-use crate::command::IndexCommand;
 
 const RESUME: Reshard = Reshard::Resume { attempt: 2, copy: 1 };
 

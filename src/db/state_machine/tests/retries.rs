@@ -7,16 +7,16 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::{KeyGroups, key_hash, slice_of};
+use kvstore_core::command::{
+    Commit, Operation, ParticipantResults, TxnStepResult, Update, lease_hash, new_lease_id,
+};
 use kvstore_json::Patch;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::cluster::{KeyGroups, key_hash, slice_of};
-use crate::command::{
-    Commit, Operation, ParticipantResults, TxnStepResult, Update, lease_hash, new_lease_id,
-};
 use crate::injected_bugs::{self, Bug};
 
 #[derive(Debug, Clone, Copy)]

@@ -1,10 +1,11 @@
 //! Tests the stages of sources and targets, and the rows that a target rebuilds.
 
+use kvstore_core::command::{LeaseUser, decode_proposal, encode_proposal_with};
+use kvstore_core::types::SHARDS_MAX;
+
 use super::super::leases::rows::{lease_key, members, scan_timers};
 use super::*;
-use crate::command::{LeaseUser, decode_proposal, encode_proposal_with};
 use crate::injected_bugs::{self, Bug};
-use crate::types::SHARDS_MAX;
 
 fn document(name: &str, version: u64, lease: Option<LeaseId>) -> CopiedRow {
     let key = Bytes::copy_from_slice(&record::document_key(name.as_bytes()));

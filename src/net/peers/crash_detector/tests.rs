@@ -3,7 +3,7 @@
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::tests::ports::free_address;
+use crate::peers::tests::ports::free_address;
 
 fn peer() -> NodeName {
     NodeName::from("n2")

@@ -20,7 +20,7 @@
 //!   before any write. Files that are not on the list are removed.
 //! * A node runs at most [`TRANSFERS_MAX`] transfers in each direction, and only one at a time
 //!   per sender and header. The header is an opaque message that identifies the transfer.
-//! * As many slots again are reserved for [urgent](crate::Progress::set_urgent) transfers, which would
+//! * As many slots again are reserved for [urgent](crate::peers::Progress::set_urgent) transfers, which would
 //!   otherwise wait for throttled transfers to end.
 
 mod receive;
@@ -28,7 +28,6 @@ mod send;
 
 pub(super) use self::receive::{IncomingTransfers, Transfer};
 pub(super) use self::send::OutgoingTransfers;
-
 use super::rejection::{PeerRejection, Reason};
 
 /// Maximum number of concurrent transfers in each direction.

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::NodeName;
+use kvstore_storage::util::fs::{File, FileSystem};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -17,14 +19,12 @@ use tonic::{Request, Streaming};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{CHUNK_BYTES_MAX, FILES_MAX, TRANSFERS_MAX, URGENT_HEADER, check_name};
-use crate::cluster::NodeName;
+use crate::peers::rejection::{PeerRejection, Reason};
+use crate::peers::transport::Receiver;
 use crate::proto::raft::{
     Chunk, Complete, Done, FileInfo, FileList, SendFilesRequest, Wanted, send_files_request,
     send_files_response,
 };
-use crate::rejection::{PeerRejection, Reason};
-use crate::transport::Receiver;
-use crate::util::fs::{File, FileSystem};
 
 /// The timeout for the sender's next message.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);

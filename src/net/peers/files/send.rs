@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::NodeName;
+use kvstore_storage::util::fs::{File, FileSystem};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,17 +18,15 @@ use tonic::metadata::MetadataValue;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{CHUNK_BYTES, TRANSFERS_MAX, URGENT_HEADER};
-use crate::cluster::NodeName;
-use crate::dial::{DialError, dial_for_data, with_dial_timeout};
-use crate::grpc::SentBytes;
-use crate::local::LocalPeer;
-use crate::progress::Progress;
+use crate::peers::dial::{DialError, dial_for_data, with_dial_timeout};
+use crate::peers::grpc::SentBytes;
+use crate::peers::local::LocalPeer;
+use crate::peers::progress::Progress;
+use crate::peers::transport::Failure;
 use crate::proto::raft::{
     Chunk, FileInfo, FileList, SendFilesRequest, SendFilesResponse, Wanted, send_files_request,
     send_files_response,
 };
-use crate::transport::Failure;
-use crate::util::fs::{File, FileSystem};
 
 /// The timeout for the receiver's next message. It is long because the receiver may have to
 /// checksum or sync a file first.
@@ -87,7 +87,7 @@ impl OutgoingTransfers {
         permit.expect("the semaphores are never closed")
     }
 
-    /// Implements [`Transport::send_files`](crate::transport::Transport::send_files).
+    /// Implements [`Transport::send_files`](crate::peers::transport::Transport::send_files).
     pub(crate) async fn send(
         self: Arc<Self>,
         local: Arc<LocalPeer>,

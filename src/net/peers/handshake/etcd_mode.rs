@@ -1,7 +1,7 @@
 //! Keeps nodes that disagree about etcd mode out of one cluster.
 
 use super::{Claim, ClientHandshake, PeerIdentity, ServerHandshake};
-use crate::rejection::{PeerRejection, Reason};
+use crate::peers::rejection::{PeerRejection, Reason};
 
 impl ClientHandshake {
     /// Announces the local node's `etcd_mode`, unless the node is already a member.
@@ -52,11 +52,11 @@ impl ServerHandshake {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::{Incarnation, MembershipState, NodeName};
     use uuid::Uuid;
 
     use super::*;
-    use crate::cluster::{Incarnation, MembershipState, NodeName};
-    use crate::handshake::Secret;
+    use crate::peers::handshake::Secret;
     use crate::proto::raft::Hello;
 
     fn who(name: &str) -> PeerIdentity {

@@ -4,8 +4,8 @@
 //! number, and therefore reject a node that requires the mode. A node always sends the bit too,
 //! because it does not know the peer's release before the handshake.
 
+use crate::peers::rejection::PeerRejection;
 use crate::proto::raft::Hello;
-use crate::rejection::PeerRejection;
 
 const ETCD_MODE: u32 = 1 << 31;
 

@@ -10,9 +10,9 @@ use tonic::Status;
 
 use super::PeerService;
 use super::handshakes::{HANDSHAKE_TIMEOUT, Handshake};
+use crate::peers::tls_info::TlsInfo;
+use crate::peers::wire::{Io, Reader, Writer, greet};
 use crate::proto::raft::{ExchangeResponse, handshake_response};
-use crate::tls_info::TlsInfo;
-use crate::wire::{Io, Reader, Writer, greet};
 
 /// The server closes a connection that has been idle for this long. The client's idle timeout is
 /// much shorter.
@@ -32,7 +32,7 @@ pub async fn serve_direct_from(
 }
 
 impl PeerService {
-    /// Serves a connection that starts with [`GREETING`](crate::GREETING), until it closes or the
+    /// Serves a connection that starts with [`GREETING`](crate::peers::GREETING), until it closes or the
     /// node stops. `secured` is set if the connection uses TLS.
     pub async fn serve_direct(self, io: Box<dyn Io>, secured: Option<TlsInfo>) {
         self.serve_lane(io, secured, None).await;

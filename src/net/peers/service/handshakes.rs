@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use kvstore_core::cluster::MembershipState;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::Inner;
-use crate::cluster::MembershipState;
-use crate::handshake::{Claim, ServerHandshake};
+use crate::peers::handshake::{Claim, ServerHandshake};
+use crate::peers::rejection::{PeerRejection, Reason};
+use crate::peers::sessions::Session;
+use crate::peers::tls_info::TlsInfo;
 use crate::proto::raft::{
     HandshakeRequest, HandshakeResponse, Proof, handshake_request, handshake_response,
 };
-use crate::rejection::{PeerRejection, Reason};
-use crate::sessions::Session;
-use crate::tls_info::TlsInfo;
 
 /// Maximum number of concurrent handshakes.
 pub(super) const HANDSHAKES_MAX: usize = 64;

@@ -209,7 +209,7 @@ async fn strangers_cause_neither_a_veto_nor_a_conflict() {
 
     strangers_connect().await;
     assert_eq!(cluster_conflict(&first.local), None);
-    assert_eq!(futures::FutureExt::now_or_never(crate::next_survivor(&first.local)), None);
+    assert_eq!(futures::FutureExt::now_or_never(crate::peers::next_survivor(&first.local)), None);
 }
 
 #[tokio::test]

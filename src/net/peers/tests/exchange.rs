@@ -4,7 +4,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
 use super::*;
-use crate::transport::IN_FLIGHT_BYTES_MAX;
+use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 
 /// Starts the sender n1, which has n2's address, and the node n2, which passes incoming messages to
 /// `receiver`.

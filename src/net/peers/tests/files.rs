@@ -9,8 +9,8 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::handshake::{connect, shake};
 use super::*;
-use crate::handshake::ClientHandshake;
-use crate::progress::Progress;
+use crate::peers::handshake::ClientHandshake;
+use crate::peers::progress::Progress;
 use crate::proto::raft::{
     Chunk, FileInfo, FileList, SendFilesRequest, SendFilesResponse, Wanted, send_files_request,
     send_files_response,

@@ -7,11 +7,11 @@ use tonic::{Code, Request, Status};
 
 use super::super::handshake::ClientHandshake;
 use super::*;
-use crate::net::{KeepAlive, open};
 use crate::proto::raft::raft_service_client::RaftServiceClient;
 use crate::proto::raft::{
     ExchangeRequest, Frame, HandshakeRequest, Hello, Proof, handshake_request, handshake_response,
 };
+use crate::{KeepAlive, open};
 
 pub(super) type Client = RaftServiceClient<tonic::transport::Channel>;
 

@@ -3,14 +3,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kvstore_core::cluster::{JoiningNode, Release, Weight, Zone};
 use tokio::task::JoinHandle;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 use super::handshake::{Client, connect, exchange, shake};
 use super::*;
-use crate::cluster::{JoiningNode, Release, Weight, Zone};
-use crate::handshake::ClientHandshake;
+use crate::peers::handshake::ClientHandshake;
 use crate::proto::raft::{JoinRequest, JoinResponse};
 
 /// Simulates the replicated member list. It admits every node, and immediately passes each change

@@ -7,10 +7,10 @@ use tonic::{Code, Request, Status};
 
 use super::handshake::{connect, shake};
 use super::*;
-use crate::handshake::ClientHandshake;
+use crate::peers::handshake::ClientHandshake;
+use crate::peers::service::PeerServer;
 use crate::proto::raft::raft_service_client::RaftServiceClient;
 use crate::proto::raft::{ExchangeRequest, Frame, HandshakeRequest};
-use crate::service::PeerServer;
 
 /// Returns a peer service that is called directly, without a connection.
 fn server() -> PeerServer {

@@ -20,6 +20,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _};
+use kvstore_core::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
+use kvstore_storage::util::fs::{FileSystem, RealFileSystem};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
@@ -30,10 +32,8 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::*;
-use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
-use crate::net::Endpoint;
-use crate::transport::{Failure, Lane, Receiver, Transport as _};
-use crate::util::fs::{FileSystem, RealFileSystem};
+use crate::Endpoint;
+use crate::peers::transport::{Failure, Lane, Receiver, Transport as _};
 
 /// A timeout that no step should reach, even on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use tokio::io::{DuplexStream, duplex};
 
 use super::*;
-use crate::Reason;
+use crate::peers::Reason;
 use crate::proto::raft::{ExchangeRequest, Frame};
 
 const SILENCE_MAX: Duration = Duration::from_secs(2);

@@ -1,10 +1,11 @@
 //! Collects the request samples of the nodes for `GetActivity`.
 
+use kvstore_core::error::Result;
+use kvstore_net::proto::raft::inspect_request::Query;
+use kvstore_net::proto::v1::GetActivityResponse;
+
 use super::PEER_TIMEOUT;
-use crate::AdminApi;
-use crate::error::Result;
-use crate::proto::raft::inspect_request::Query;
-use crate::proto::v1::GetActivityResponse;
+use crate::admin::AdminApi;
 
 impl AdminApi {
     /// Concatenates the samples of `node`, or of all nodes. The caller must have authorized its client.

@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::AdminApi;
-use crate::maintenance::cluster_health;
-use crate::proto::admin::{
+use kvstore_net::proto::admin::{
     GetEncryptionResponse, KeySummary, KeyUsage, NodeEncryption, SilentNode,
 };
-use crate::proto::raft::inspect_request::Query;
+use kvstore_net::proto::raft::inspect_request::Query;
+
+use crate::admin::AdminApi;
+use crate::admin::maintenance::cluster_health;
 
 /// How long to wait for a nearby peer. Short, because every `kvstore status` makes this call.
 const PEER_TIMEOUT: Duration = Duration::from_millis(900);

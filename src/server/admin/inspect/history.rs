@@ -10,11 +10,10 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use kvstore_net::proto::admin::OperationMetrics;
+use kvstore_net::proto::raft::{FollowerLag, HistoryPoints, HistoryQuery, MetricsSample};
 use parking_lot::Mutex;
 use prost::Message as _;
-
-use crate::proto::admin::OperationMetrics;
-use crate::proto::raft::{FollowerLag, HistoryPoints, HistoryQuery, MetricsSample};
 
 /// One hour at the monitor's interval of two seconds.
 pub(super) const SAMPLES_MAX: usize = 1_800;

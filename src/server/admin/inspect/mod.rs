@@ -19,22 +19,22 @@ mod series;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use kvstore_api::kv::validate;
+use kvstore_core::cluster::{Capability, NodeName};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::admin::{
+    GetMetricsHistoryRequest, GetMetricsHistoryResponse, ListClusterSlowResponse, ListSlowResponse,
+    SilentNode,
+};
+use kvstore_net::proto::raft::HistoryQuery;
+use kvstore_net::proto::raft::inspect_request::Query;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use prost::Message;
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use self::series::Grid;
 use super::AdminApi;
-use crate::api::kv::validate;
-use crate::cluster::{Capability, NodeName};
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{
-    GetMetricsHistoryRequest, GetMetricsHistoryResponse, ListClusterSlowResponse, ListSlowResponse,
-    SilentNode,
-};
-use crate::proto::raft::HistoryQuery;
-use crate::proto::raft::inspect_request::Query;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// How long to wait for a nearby peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);

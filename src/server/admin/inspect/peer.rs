@@ -7,24 +7,24 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use kvstore_api::WeakApi;
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::resident_memory_bytes;
+use kvstore_db::raft::ask::AskKind;
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_net::proto::admin::{GetNodeConfigResponse, InspectNodeResponse, NodeEncryption};
+use kvstore_net::proto::raft::inspect_request::Query;
+use kvstore_net::proto::raft::inspect_response::Outcome;
+use kvstore_net::proto::raft::{InspectRequest, InspectResponse};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use prost::Message;
 use tokio::sync::Semaphore;
 
 use super::CALLS_MAX;
 use super::history::MetricsHistory;
-use crate::access::{Caller, Permission, allow};
-use crate::api::WeakApi;
-use crate::disk_reads::DiskReads;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{GetNodeConfigResponse, InspectNodeResponse, NodeEncryption};
-use crate::proto::raft::inspect_request::Query;
-use crate::proto::raft::inspect_response::Outcome;
-use crate::proto::raft::{InspectRequest, InspectResponse};
-use crate::raft::ask::AskKind;
-use crate::tasks::spawn_blocking;
-use crate::telemetry::resident_memory_bytes;
-use crate::util::time::{Clock as _, SystemClock};
-use crate::{AdminApi, Operations};
+use crate::admin::disk_reads::DiskReads;
+use crate::admin::{AdminApi, Operations};
 
 /// First byte of peer requests and responses.
 pub(super) const KIND: u8 = AskKind::Inspect as u8;

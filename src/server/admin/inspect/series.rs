@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::history::{POINTS_MAX, add_histogram};
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::telemetry::quantile;
+use kvstore_net::proto::admin::{
     GetMetricsHistoryRequest, GetMetricsHistoryResponse, MetricSeries, NodeHistory, SilentNode,
 };
-use crate::proto::raft::{HistoryPoints, HistoryQuery, MetricsSample};
-use crate::telemetry::quantile;
+use kvstore_net::proto::raft::{HistoryPoints, HistoryQuery, MetricsSample};
+
+use super::history::{POINTS_MAX, add_histogram};
 
 const WINDOW_SECONDS_MAX: u32 = 3_600;
 const POINTS_DEFAULT: u32 = 120;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use kvstore_net::proto::admin::{MetricSeries, SlowCall};
+use kvstore_net::proto::raft::{FollowerLag, HistoryPoints, MetricsSample};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::history::{FOLLOWERS_MAX, MetricsHistory, POINTS_MAX, SAMPLES_MAX};
 use super::*;
-use crate::proto::admin::{MetricSeries, SlowCall};
-use crate::proto::raft::{FollowerLag, HistoryPoints, MetricsSample};
 
 /// Three seconds after a full hour.
 const NOW_MS: u64 = 1_800_000_003_000;

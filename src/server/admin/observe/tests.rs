@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::pending;
+use kvstore_core::telemetry::Severity;
+use kvstore_storage::util::fs::Space;
 
 use super::*;
-use crate::telemetry::Severity;
-use crate::util::fs::Space;
 
 /// Responds to every request with an error, like a release without `Observe`.
 struct Older;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::telemetry::{ComponentHealth, Health, Status};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::Answer;
-use crate::telemetry::{ComponentHealth, Health, Status};
 
 /// Health groups listed by `/actuator/health`. Each can also be queried for just its status.
 const GROUPS: [&str; 2] = ["liveness", "readiness"];

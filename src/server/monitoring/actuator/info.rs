@@ -2,10 +2,10 @@
 //! follow Spring Boot, `rust` replaces Spring's `java`, and `node` and `limits` are specific to
 //! kvstore.
 
+use kvstore_core::types::RequestLimits;
 use serde_json::{Value, json};
 
-use crate::build_stamp::{self, UNKNOWN};
-use crate::types::RequestLimits;
+use crate::monitoring::build_stamp::{self, UNKNOWN};
 
 /// Node information that is only known at run time.
 #[derive(Debug, Clone)]

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use http::Uri;
+use kvstore_core::telemetry::{Measurements, Metrics, Reading, ReadingError};
 use serde_json::{Value, json};
 
 use super::Answer;
-use crate::telemetry::{Measurements, Metrics, Reading, ReadingError};
 
 const TEXT: &str = "text/plain;version=0.0.4;charset=utf-8";
 

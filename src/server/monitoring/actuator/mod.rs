@@ -39,6 +39,12 @@ use axum::routing::get;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
+use kvstore_api::call;
+use kvstore_api::rest::body;
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::telemetry::{Health, Metrics, Status};
+use kvstore_db::tasks::spawn_blocking;
+use kvstore_storage::util::time::{Clock, SystemClock};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::json;
@@ -46,12 +52,6 @@ use tokio::sync::Semaphore;
 
 pub use self::info::Info;
 use self::metrics::Query;
-use crate::access::{Permission, allow};
-use crate::api::call;
-use crate::api::rest::body;
-use crate::tasks::spawn_blocking;
-use crate::telemetry::{Health, Metrics, Status};
-use crate::util::time::{Clock, SystemClock};
 
 const ROOT: &str = "/actuator";
 
@@ -77,7 +77,7 @@ pub fn router_for_store(
     metrics: Arc<Metrics>,
     health: Arc<Health>,
     info: Info,
-    store: crate::router::Router,
+    store: kvstore_db::router::Router,
 ) -> Router {
     with_clock(metrics, health, info, Some(store), Arc::new(SystemClock))
 }
@@ -86,7 +86,7 @@ fn with_clock(
     metrics: Arc<Metrics>,
     health: Arc<Health>,
     info: Info,
-    store: Option<crate::router::Router>,
+    store: Option<kvstore_db::router::Router>,
     clock: Arc<dyn Clock>,
 ) -> Router {
     let info = info.into_document();
@@ -106,7 +106,7 @@ struct Actuator {
     health: Arc<Health>,
     /// The body of `/actuator/info`, in which only the shard count changes.
     info: serde_json::Value,
-    store: Option<crate::router::Router>,
+    store: Option<kvstore_db::router::Router>,
     clock: Arc<dyn Clock>,
     gate: Arc<Semaphore>,
 }

@@ -5,14 +5,14 @@ use std::sync::Barrier;
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use kvstore_core::operations::Rpc;
+use kvstore_core::telemetry::{ComponentHealth, Outcome};
+use kvstore_core::types::RequestLimits;
+use kvstore_storage::util::time::{ManualClock, Timestamp};
 use serde_json::Value;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::telemetry::{ComponentHealth, Outcome};
-use crate::types::RequestLimits;
-use crate::util::time::{ManualClock, Timestamp};
-use kvstore_internal_core::operations::Rpc;
 
 const V3: &str = "application/vnd.spring-boot.actuator.v3+json";
 

@@ -1,7 +1,7 @@
 //! Records an event when an alarm is raised or cleared.
 
-use crate::node::events::{Event, EventKind};
-use crate::telemetry::alarms::Alarm;
+use kvstore_core::telemetry::alarms::Alarm;
+use kvstore_db::node::events::{Event, EventKind};
 
 /// The alarms whose last event says that they are raised.
 #[derive(Default)]
@@ -28,8 +28,9 @@ fn event(alarm: &Alarm, change: &str) -> Event {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::telemetry::alarms::Severity;
+
     use super::*;
-    use crate::telemetry::alarms::Severity;
 
     #[test]
     fn only_raising_and_clearing_are_events() {

@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
+use kvstore_storage::util::fs::Space;
 use rustix::fs::{StatVfs, statvfs};
-
-use crate::util::fs::Space;
 
 /// Returns the space of the file system at `directory`. The total excludes reserved blocks (5 % by
 /// default on ext4), because they are neither used nor available.

@@ -32,9 +32,10 @@ impl LeaderlessGroups {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::telemetry::Alarms;
+    use kvstore_core::telemetry::alarms::AlarmSignals;
+
     use super::*;
-    use crate::telemetry::Alarms;
-    use crate::telemetry::alarms::AlarmSignals;
 
     /// Returns the second in which the alarm is first raised, given each second's leaderless groups.
     fn raised_at(leaderless: impl Fn(u64) -> [u64; 2]) -> Option<u64> {

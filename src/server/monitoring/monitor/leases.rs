@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::access::principal_name;
-use crate::router::{Freshness, LeaseLimit, Router};
+use kvstore_core::access::principal_name;
+use kvstore_db::router::{Freshness, LeaseLimit, Router};
 
 /// The interval between scans of a shard that has many leases.
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvstore_core::cluster::NodeName;
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::telemetry::registration::int_gauges;
+use kvstore_db::raft::health::{LinkHealth, LinkState};
 use parking_lot::Mutex;
 
-use crate::Components;
-use crate::cluster::NodeName;
-use crate::raft::health::{LinkHealth, LinkState};
-use crate::telemetry::Metrics;
-use crate::telemetry::registration::int_gauges;
+use crate::monitoring::Components;
 
 /// A bad link still counts as bad during an outage of this length. Otherwise each outage of a
 /// flapping link would restart the alarm's timer.

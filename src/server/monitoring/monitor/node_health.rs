@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::telemetry::registration::{int_gauge, int_gauges, register};
+use kvstore_db::raft::health::Degradation;
 use prometheus::{GaugeVec, Opts};
 
-use crate::Components;
-use crate::raft::health::Degradation;
-use crate::telemetry::Metrics;
-use crate::telemetry::registration::{int_gauge, int_gauges, register};
+use crate::monitoring::Components;
 
 pub(super) fn expose(components: Arc<Components>, metrics: &Metrics) {
     let help = "1 while this node is degraded relative to its peers, otherwise 0, by reason";

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::cluster::NodeName;
-use crate::node::Node;
-use crate::raft::Status;
-use crate::raft::types::GroupId;
-use crate::readiness::META;
-use crate::telemetry::alarms::AlarmSignals;
-use crate::types::ShardId;
+use kvstore_core::cluster::NodeName;
+use kvstore_core::telemetry::alarms::AlarmSignals;
+use kvstore_core::types::ShardId;
+use kvstore_db::node::Node;
+use kvstore_db::raft::Status;
+use kvstore_db::raft::types::GroupId;
+
+use crate::monitoring::readiness::META;
 
 /// How long a backlog may stay at one position.
 const STALL_LIMIT: Duration = Duration::from_secs(15);
@@ -198,8 +199,9 @@ impl ProgressTracker {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_net::peers::TransferStatus;
+
     use super::*;
-    use crate::peers::TransferStatus;
 
     /// Returns a leader with 100 entries, whose follower on n2 is `lag` entries behind.
     fn leader(applied_index: u64, lag: u64) -> ReplicaSample {

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use crate::Components;
-use crate::telemetry::Metrics;
-use crate::telemetry::registration::int_gauge;
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::telemetry::registration::int_gauge;
+
+use crate::monitoring::Components;
 
 pub(super) fn expose(components: Arc<Components>, metrics: &Metrics) {
     let help = "Tenants that use at least 80 % of a quota; 0 unless this node leads the meta group";

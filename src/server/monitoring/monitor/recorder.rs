@@ -6,15 +6,15 @@ use std::iter::repeat;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kvstore_internal_core::operations::{OperationClass, Rpc};
+use kvstore_core::operations::{OperationClass, Rpc};
+use kvstore_core::telemetry::{Metrics, quantile};
+use kvstore_db::raft::Status;
+use kvstore_net::proto::admin::OperationMetrics;
+use kvstore_net::proto::raft::{FollowerLag, MetricsSample};
+use kvstore_storage::util::fs::disk_usage;
 
 use super::RATE_SAMPLES;
 use crate::admin::add_histogram;
-use crate::proto::admin::OperationMetrics;
-use crate::proto::raft::{FollowerLag, MetricsSample};
-use crate::raft::Status;
-use crate::telemetry::{Metrics, quantile};
-use crate::util::fs::disk_usage;
 
 /// The data directory is measured again after this multiple of the time that the last measurement
 /// took, within the bounds below, because a large directory is expensive to walk.
@@ -140,8 +140,9 @@ pub(super) fn follower_lags(status: &Status) -> impl Iterator<Item = FollowerLag
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::telemetry::Outcome;
+
     use super::*;
-    use crate::telemetry::Outcome;
 
     #[test]
     fn samples_count_new_client_requests_only() {

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use kvstore_core::telemetry::Metrics;
+use kvstore_core::telemetry::registration::{int_gauge, register};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 
-use crate::Components;
-use crate::telemetry::Metrics;
-use crate::telemetry::registration::{int_gauge, register};
+use crate::monitoring::Components;
 
 pub(super) fn expose(components: Arc<Components>, metrics: &Metrics) {
     let help = "1 while a resharding runs, otherwise 0";

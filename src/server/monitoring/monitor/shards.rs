@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{ClusterState, NodeName, Release};
-use crate::node::Node;
-use crate::raft::Status;
-use crate::raft::types::GroupId;
-use crate::readiness::{APPLY_LAG_MAX, META, lag};
-use crate::telemetry::alarms::AlarmSignals;
-use crate::types::ShardId;
+use kvstore_core::cluster::{ClusterState, NodeName, Release};
+use kvstore_core::telemetry::alarms::AlarmSignals;
+use kvstore_core::types::ShardId;
+use kvstore_db::node::Node;
+use kvstore_db::raft::Status;
+use kvstore_db::raft::types::GroupId;
+
+use crate::monitoring::readiness::{APPLY_LAG_MAX, META, lag};
 
 /// Adds the shard and cluster status known to `node` to `signals`. Returns the number of shards
 /// that the node leads.
@@ -124,10 +125,10 @@ fn behind(
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::{Incarnation, JoiningNode, Settings, Weight};
     use uuid::Uuid;
 
     use super::*;
-    use crate::cluster::{Incarnation, JoiningNode, Settings, Weight};
 
     fn founded(nodes: u32, replication_factor: u32) -> ClusterState {
         let founder = |number: u32| JoiningNode {

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::router::{Freshness, Router};
-use crate::types::ShardId;
+use kvstore_core::types::ShardId;
+use kvstore_db::router::{Freshness, Router};
 
 /// The size in MiB, and the reads or writes per second, below which skew is harmless.
 const MEBIBYTES_MIN: u64 = 128;

@@ -19,22 +19,22 @@
 #![allow(clippy::disallowed_methods, reason = "a bench measures time")]
 #![allow(missing_docs, unreachable_pub, reason = "nothing here is seen from outside")]
 
-#[path = "../../src/storage/mod.rs"]
-pub mod storage;
-#[path = "../../src/util/mod.rs"]
+#[path = "../../engine/mod.rs"]
+pub mod engine;
+#[path = "../../util/mod.rs"]
 pub mod util;
-#[path = "../../src/wal/mod.rs"]
+#[path = "../../wal/mod.rs"]
 pub mod wal;
 
 use std::hint::black_box;
 use std::path::Path;
 use std::time::Instant;
 
-use storage::lsm::cache::{BlockCache, Priority, Slots};
-use storage::lsm::key::{InternalEntry, KeyHash};
-use storage::lsm::options::{Compression, TableOptions};
-use storage::lsm::table::{Access, Table, TableBuilder, TableUid};
-use storage::{KeyRange, Seqno};
+use engine::lsm::cache::{BlockCache, Priority, Slots};
+use engine::lsm::key::{InternalEntry, KeyHash};
+use engine::lsm::options::{Compression, TableOptions};
+use engine::lsm::table::{Access, Table, TableBuilder, TableUid};
+use engine::{KeyRange, Seqno};
 use util::fs::RealFileSystem;
 
 const ROUNDS: usize = 5;

@@ -18,7 +18,7 @@ use super::flush::visit_live;
 use super::level::Span;
 use super::memtable::Memtable;
 use super::version::{LAST_LEVEL, Version};
-use crate::storage::{APPEND_ONLY_PREFIX, KeyRange};
+use crate::engine::{APPEND_ONLY_PREFIX, KeyRange};
 
 /// The first append-only key. The prefix itself is an ordinary key.
 pub(super) const START: &[u8] = &[APPEND_ONLY_PREFIX[0], APPEND_ONLY_PREFIX[1], 0];

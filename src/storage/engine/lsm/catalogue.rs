@@ -17,7 +17,7 @@ use std::io;
 use std::path::Path;
 
 use super::shared::classify_resource_error;
-use crate::storage::{Error, Result, check_name};
+use crate::engine::{Error, Result, check_name};
 use crate::util::coding::{Cursor, put_slice};
 use crate::util::fs::{FileSystem, Operation, read_file, read_twice, replace_twice};
 

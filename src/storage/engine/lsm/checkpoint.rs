@@ -30,11 +30,11 @@ use super::settings::OPEN_FILES_MAX;
 use super::shared::{classify_resource_error, create_directory, sync_directory};
 use super::table::{Table, TableUid};
 use super::version::{Version, VersionEdit};
-use crate::storage::{Error, Result};
+use crate::engine::{Error, Result};
 use crate::util::fs::{FileSystem, Operation, read_file, replace_file};
 use crate::wal::Position;
 
-pub(in crate::storage) const FILE_NAME: &str = "checkpoint";
+pub(in crate::engine) const FILE_NAME: &str = "checkpoint";
 const MAGIC: &[u8; 8] = b"kvLSMchk";
 const VERSION: u32 = 1;
 
@@ -76,22 +76,19 @@ pub(super) fn read(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<Version
 }
 
 /// Opens the checkpoint in `directory` in place, and verifies all of its tables.
-pub(in crate::storage) fn open(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<ClosedEngine> {
+pub(in crate::engine) fn open(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<ClosedEngine> {
     let (_, version) = read_and_verify(fs, directory)?;
     Ok(ClosedEngine::new(directory.display().to_string(), version))
 }
 
 /// Returns the file name and unique id of each table of the checkpoint in `directory`.
-pub(in crate::storage) fn uids(
-    fs: &dyn FileSystem,
-    directory: &Path,
-) -> Result<Vec<(String, u64)>> {
+pub(in crate::engine) fn uids(fs: &dyn FileSystem, directory: &Path) -> Result<Vec<(String, u64)>> {
     let tables = read_tree(fs, directory)?.added.into_iter();
     Ok(tables.map(|added| (added.number.table_name(), added.metadata.uid.0)).collect())
 }
 
 /// Verifies every byte of the table at `path`, and that the table has the given uid.
-pub(in crate::storage) fn check_table(fs: &dyn FileSystem, path: &Path, uid: u64) -> Result<()> {
+pub(in crate::engine) fn check_table(fs: &dyn FileSystem, path: &Path, uid: u64) -> Result<()> {
     Table::open(fs, path, &BlockCache::new(0), Some(TableUid(uid)))?.verify()
 }
 

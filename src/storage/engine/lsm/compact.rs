@@ -24,7 +24,7 @@ use super::compaction::rules::Readers;
 use super::engine::Engine;
 use super::files::FileNumber;
 use super::version::Version;
-use crate::storage::{Error, KeyRange, Result};
+use crate::engine::{Error, KeyRange, Result};
 
 /// How long and how often a manual compaction waits for other merges to release disk space.
 const SPACE_WAIT: Duration = Duration::from_millis(100);
@@ -331,9 +331,9 @@ fn latest_readers(version: &Version) -> Readers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::Durability;
-    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-    use crate::storage::testing::put;
+    use crate::engine::Durability;
+    use crate::engine::lsm::{LsmEnvironment, LsmOptions};
+    use crate::engine::testing::put;
     use crate::util::fs::sim::SimFileSystem;
 
     #[test]

@@ -9,8 +9,8 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::storage::limits::reserve_for;
-use crate::storage::{Error, Result, WriteBatch};
+use crate::engine::limits::reserve_for;
+use crate::engine::{Error, Result, WriteBatch};
 use crate::util::fs::{FileSystem, Operation};
 
 /// Each written byte uses this many bytes on disk, because it is stored both in the log and in a

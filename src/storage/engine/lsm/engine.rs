@@ -34,7 +34,7 @@ use super::shared::{Failure, Shared, is_safe_to_retry};
 use super::status::EngineCounters;
 use super::tree::Tree;
 use super::version::VersionEdit;
-use crate::storage::{Error, Result, Seqno};
+use crate::engine::{Error, Result, Seqno};
 use crate::util::interleave;
 use crate::wal::{Owner, Position};
 
@@ -353,9 +353,9 @@ mod tests {
     use shuttle::thread;
 
     use super::*;
-    use crate::storage::Durability;
-    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-    use crate::storage::testing::put;
+    use crate::engine::Durability;
+    use crate::engine::lsm::{LsmEnvironment, LsmOptions};
+    use crate::engine::testing::put;
     use crate::util::fs::sim::SimFileSystem;
 
     /// Spins until the engine's `switch` lock is free. Blocking on the lock would deadlock, because

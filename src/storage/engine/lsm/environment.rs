@@ -25,7 +25,6 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 
 use super::catalogue::{Catalogue, EngineId};
-use super::checkpoint;
 use super::engine::{Engine, FirstCorruption};
 use super::manifest::Manifest;
 use super::memtable::ReadPoint;
@@ -40,9 +39,9 @@ use super::shared::{
 };
 use super::tree::Tree;
 use super::version::{Version, VersionEdit};
-use super::{read, status, worker};
-use crate::storage::names::{NameGuard, NamesInUse};
-use crate::storage::{
+use super::{checkpoint, read, status, worker};
+use crate::engine::names::{NameGuard, NamesInUse};
+use crate::engine::{
     Direction, Durability, EngineStatus, EntryRef, Environment, EnvironmentStatus, Error, KeyRange,
     RangeSize, Reader, Result, Scan, Scrub, Seqno, Step, StorageEngine, StreamedWrite, WriteBatch,
 };

@@ -22,7 +22,7 @@ use super::catalogue::EngineId;
 use super::open_files::OpenFiles;
 use super::shared::classify_resource_error;
 use super::table::{Properties, Table, TableMetadata, TableUid};
-use crate::storage::{Error, Result};
+use crate::engine::{Error, Result};
 use crate::util::fs::{FileSystem, Operation};
 
 /// Identifies a file of an engine. Numbers are not reused while the engine is open.

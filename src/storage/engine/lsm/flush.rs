@@ -20,7 +20,7 @@ use super::options::TableOptions;
 use super::table::TableBuilder;
 use super::tree::SealedMemtable;
 use super::version::{AddedTable, FlushPoint, LAST_LEVEL, Version, VersionEdit};
-use crate::storage::{Error, KeyRange, Result, Seqno};
+use crate::engine::{Error, KeyRange, Result, Seqno};
 
 impl Engine {
     /// Durably flushes all writes so far to tables.

@@ -12,7 +12,7 @@ use super::engine::Engine;
 use super::flush::visit_live;
 use super::memtable::Memtable;
 use super::tree::SealedMemtable;
-use crate::storage::{BATCH_BYTES_MAX, Error, KeyRange, Result, WriteBatch};
+use crate::engine::{BATCH_BYTES_MAX, Error, KeyRange, Result, WriteBatch};
 
 /// While flushes lack space, the memtables of all engines may exceed their limit by this much.
 const OVERFLOW_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;

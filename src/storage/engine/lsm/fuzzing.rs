@@ -8,7 +8,7 @@ pub use super::table::fuzzing::{
     data_block, filter, index_block, properties, range_deletions, sealed_block, table, table_footer,
 };
 use super::{checkpoint as checkpoints, recovery};
-use crate::storage::{Operation, WriteBatch};
+use crate::engine::{Operation, WriteBatch};
 
 /// Fuzzes the decoder of the `catalogue` file.
 pub fn catalogue(data: &[u8]) {

@@ -16,7 +16,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::storage::Seqno;
+use crate::engine::Seqno;
 use crate::util::time::Timestamp;
 
 /// The largest sequence number: 56 bits.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::files::TableFile;
 use super::table::{Access, Fragment, Table, UpperBound};
-use crate::storage::{Error, KeyRange};
+use crate::engine::{Error, KeyRange};
 
 /// A range of user keys. Unlike in `KeyRange`, the end may be inclusive, like the largest key of a
 /// table. The end may also be unbounded.
@@ -195,11 +195,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::storage::Seqno;
-    use crate::storage::lsm::cache::BlockCache;
-    use crate::storage::lsm::files::{FileNumber, TableDirectory};
-    use crate::storage::lsm::open_files::OpenFiles;
-    use crate::storage::lsm::table::{Properties, TableMetadata, TableUid};
+    use crate::engine::Seqno;
+    use crate::engine::lsm::cache::BlockCache;
+    use crate::engine::lsm::files::{FileNumber, TableDirectory};
+    use crate::engine::lsm::open_files::OpenFiles;
+    use crate::engine::lsm::table::{Properties, TableMetadata, TableUid};
     use crate::util::fs::sim::SimFileSystem;
 
     fn table(number: u64, smallest: &[u8], largest: &[u8], inclusive: bool) -> Arc<TableFile> {

@@ -18,7 +18,7 @@ use super::key::{InternalEntry, Ordinal};
 use super::level::{Level, Span};
 use super::memtable::{Memtable, MemtableCursor};
 use super::table::{Access, Table, TableCursor};
-use crate::storage::{Direction, KeyRange, Result};
+use crate::engine::{Direction, KeyRange, Result};
 
 /// A sorted run of entries.
 pub(super) enum Source {

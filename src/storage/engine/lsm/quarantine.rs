@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::catalogue::EngineId;
 use super::recovery::erase;
-use crate::storage::{Error, Result};
+use crate::engine::{Error, Result};
 use crate::util::fs::{DAMAGED, FileSystem, Operation};
 
 /// Maximum number of quarantined engines. Each may be as large as an entire shard.
@@ -48,9 +48,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-    use crate::storage::testing::{put, value};
-    use crate::storage::{Durability, Environment as _};
+    use crate::engine::lsm::{LsmEnvironment, LsmOptions};
+    use crate::engine::testing::{put, value};
+    use crate::engine::{Durability, Environment as _};
     use crate::util::fs::sim::SimFileSystem;
 
     fn open(fs: &SimFileSystem) -> LsmEnvironment {

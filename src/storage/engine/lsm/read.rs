@@ -9,7 +9,7 @@ use super::key::{InternalEntry, KeyHash, Kind};
 use super::level::Span;
 use super::memtable::{Memtable, ReadPoint};
 use super::tree::Tree;
-use crate::storage::{EntryRef, Result, Seqno};
+use crate::engine::{EntryRef, Result, Seqno};
 
 /// Calls `visit` with the entry for `key` in the given snapshot. Returns whether the key exists.
 pub(super) fn get(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::engine::Engine;
 use super::level::Span;
 use super::tree::Tree;
-use crate::storage::KeyRange;
+use crate::engine::KeyRange;
 
 /// A scan that skips fewer rows is not charged, so that most scans take no lock.
 pub(super) const SKIPPED_ROWS_MIN: u64 = 1024;
@@ -121,8 +121,8 @@ fn compaction_bytes(tree: &Tree, keys: KeyRange<'_>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-    use crate::storage::{Direction, Durability, Environment as _, Reader, WriteBatch};
+    use crate::engine::lsm::{LsmEnvironment, LsmOptions};
+    use crate::engine::{Direction, Durability, Environment as _, Reader, WriteBatch};
     use crate::util::fs::sim::SimFileSystem;
 
     const KEYS: u32 = 20_000;

@@ -2,7 +2,7 @@
 //! point up to date, so that scans can record sparse ranges under a steady write load.
 
 use super::key_list::KeyList;
-use crate::storage::Seqno;
+use crate::engine::Seqno;
 
 /// The log drops its older half when the newer half reaches this size.
 const HALF_BYTES: usize = if cfg!(test) { 256 } else { 128 << 10 };

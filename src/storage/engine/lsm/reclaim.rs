@@ -14,7 +14,7 @@ use super::engine::Engine;
 use super::files::{FileNumber, TableFile};
 use super::key::KeyHash;
 use super::tree::Tree;
-use crate::storage::{Error, Result, Seqno};
+use crate::engine::{Error, Result, Seqno};
 
 /// The periodic pass rewrites a table if at least this percentage of it is garbage.
 pub(super) const PERIODIC_GARBAGE_PERCENT: u8 = 25;

@@ -32,7 +32,7 @@ use super::files::TableDirectory;
 use super::key::SEQNO_MAX;
 use super::manifest::Manifest;
 use super::shared::{KIND_BATCH, Shared, sync_directory};
-use crate::storage::{Error, Result, Seqno, WriteBatch};
+use crate::engine::{Error, Result, Seqno, WriteBatch};
 use crate::util::fs::{FileSystem, Operation};
 use crate::wal::{RecordRef, Wal};
 

@@ -22,8 +22,8 @@ use super::sparse_ranges::SparseRange;
 use super::sparse_run::SparseRun;
 use super::table::{Access, Table};
 use super::tree::Tree;
-use crate::storage::lsm::key::InternalEntry;
-use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan, Seqno, Step};
+use crate::engine::lsm::key::InternalEntry;
+use crate::engine::{Direction, EntryRef, KeyRange, Result, Scan, Seqno, Step};
 use crate::util::time::Timestamp;
 
 /// After this many consecutive dead keys, a scan stops adding blocks to the cache.

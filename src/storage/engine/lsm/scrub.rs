@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::files::TableFile;
 use super::table::ChecksumPass;
 use super::version::Version;
-use crate::storage::{Result, Scrub};
+use crate::engine::{Result, Scrub};
 
 /// A step ends once it has verified this many bytes.
 const STEP_BYTES: u64 = 1 << 20;
@@ -53,9 +53,9 @@ mod tests {
     use std::path::{Path, PathBuf};
 
     use super::*;
-    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-    use crate::storage::testing::rows;
-    use crate::storage::{Durability, Environment as _, Error, StorageEngine, WriteBatch};
+    use crate::engine::lsm::{LsmEnvironment, LsmOptions};
+    use crate::engine::testing::rows;
+    use crate::engine::{Durability, Environment as _, Error, StorageEngine, WriteBatch};
     use crate::util::fs::sim::SimFileSystem;
     use crate::util::fs::{FileSystem as _, read_file};
 

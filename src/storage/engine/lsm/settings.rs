@@ -52,7 +52,7 @@ pub struct LsmOptions {
     /// the jobs themselves. Default: the number of processors minus one, but at least one.
     pub threads: usize,
     /// Disk space to keep free. A write that would use it is rejected with
-    /// [`Error::DiskFull`](crate::storage::Error::DiskFull). Delete-only batches may use three
+    /// [`Error::DiskFull`](crate::engine::Error::DiskFull). Delete-only batches may use three
     /// quarters of it. Default 16 MiB.
     pub disk_reserve_bytes: u64,
     /// A random seed, which must differ each time the environment is opened.

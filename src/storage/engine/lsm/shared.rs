@@ -14,7 +14,7 @@ use super::disk_space::DiskSpaceGuard;
 use super::open_files::OpenFiles;
 use super::settings::LsmOptions;
 use super::worker::Queue;
-use crate::storage::{Error, Result};
+use crate::engine::{Error, Result};
 use crate::util::fs::{FileSystem, Operation, is_disk_full, is_out_of_handles};
 use crate::wal::{self, Wal};
 

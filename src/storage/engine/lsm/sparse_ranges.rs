@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 
 use super::key_list::KeyList;
 use super::recent_puts::RecentPuts;
-use crate::storage::{Direction, KeyRange, Operation, Seqno, WriteBatch};
+use crate::engine::{Direction, KeyRange, Operation, Seqno, WriteBatch};
 
 /// Minimum number of dead keys for which a new range is cached.
 pub(super) const DEAD_KEYS_MIN: usize = if cfg!(test) { 2 } else { 128 };
@@ -334,7 +334,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::testing::put;
+    use crate::engine::testing::put;
 
     fn record(cache: &SparseRanges, keys: Range<&str>, dead_keys: usize, at: u64) {
         let keys = keys.start.as_bytes()..keys.end.as_bytes();

@@ -7,7 +7,7 @@
 
 use super::key_list::KeyList;
 use super::sparse_ranges::{DEAD_KEYS_MIN, RANGE_BYTES_MAX, SparseRanges};
-use crate::storage::{Direction, Seqno};
+use crate::engine::{Direction, Seqno};
 
 /// The cost of looking up a live key, in steps over dead keys.
 const LOOKUP_COST: usize = if cfg!(test) { 2 } else { 4 };

@@ -19,7 +19,7 @@ use super::shared::Shared;
 use super::table::LookupCounts;
 use super::tree::Tree;
 use super::version::{LEVELS, Version};
-use crate::storage::{EngineStatus, EnvironmentStatus};
+use crate::engine::{EngineStatus, EnvironmentStatus};
 use crate::util::time::Timestamp;
 
 /// Counters of one engine since it was opened.
@@ -96,7 +96,7 @@ impl EngineCounters {
 }
 
 impl Engine {
-    /// See [`StorageEngine::status`](crate::storage::StorageEngine::status).
+    /// See [`StorageEngine::status`](crate::engine::StorageEngine::status).
     #[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
     pub(super) fn status(&self) -> EngineStatus {
         let tree = self.tree_owned();
@@ -135,7 +135,7 @@ impl Engine {
         }
     }
 
-    /// See [`StorageEngine::next_expiry`](crate::storage::StorageEngine::next_expiry). Only the
+    /// See [`StorageEngine::next_expiry`](crate::engine::StorageEngine::next_expiry). Only the
     /// earliest and latest expiry time of each memtable and table are known, so while the clock is
     /// between the two, a key may expire at any time.
     pub(super) fn next_expiry(&self) -> Option<Timestamp> {
@@ -224,7 +224,7 @@ fn overlaps_older_tables(version: &Version, number: usize, table: &TableFile) ->
         || version.levels()[number + 1..].iter().any(|level| !level.range(span).is_empty())
 }
 
-/// See [`Environment::status`](crate::storage::Environment::status). Per-engine statistics are
+/// See [`Environment::status`](crate::engine::Environment::status). Per-engine statistics are
 /// summed, and ratios are computed from the sums.
 #[expect(clippy::cast_precision_loss, reason = "statistics need not be exact")]
 pub(super) fn of_environment(shared: &Shared) -> EnvironmentStatus {

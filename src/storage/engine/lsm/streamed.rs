@@ -11,8 +11,8 @@ use super::engine::Engine;
 use super::flush::FlushOutputs;
 use super::memtable::{Memtable, ReadPoint};
 use super::version::{FlushPoint, VersionEdit};
-use crate::storage::limits::check_batch;
-use crate::storage::{Error, KeyRange, Operation, Result, Seqno, StreamedWrite, WriteBatch};
+use crate::engine::limits::check_batch;
+use crate::engine::{Error, KeyRange, Operation, Result, Seqno, StreamedWrite, WriteBatch};
 
 struct Ingestion<'a> {
     engine: &'a Engine,
@@ -27,7 +27,7 @@ struct Ingestion<'a> {
 }
 
 impl Engine {
-    /// See [`StorageEngine::streamed_write`](crate::storage::StorageEngine::streamed_write).
+    /// See [`StorageEngine::streamed_write`](crate::engine::StorageEngine::streamed_write).
     pub(super) fn streamed_write(&self) -> Option<Box<dyn StreamedWrite + '_>> {
         if self.shared.log().is_some() {
             return None;

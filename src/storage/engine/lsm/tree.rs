@@ -16,7 +16,7 @@ use super::memtable::{Memtable, ReadPoint};
 use super::sparse_ranges::SparseRanges;
 use super::table::{Access, Table, TableCursor};
 use super::version::Version;
-use crate::storage::{KeyRange, RangeSize, Result, Seqno};
+use crate::engine::{KeyRange, RangeSize, Result, Seqno};
 use crate::wal::Position;
 
 /// An immutable memtable that is waiting to be flushed.

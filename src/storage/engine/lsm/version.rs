@@ -20,7 +20,7 @@ use super::files::{FileNumber, TableDirectory, TableFile};
 use super::key::SEQNO_MAX;
 use super::level::Level;
 use super::table::TableMetadata;
-use crate::storage::Seqno;
+use crate::engine::Seqno;
 use crate::util::time::Timestamp;
 use crate::wal::Position;
 

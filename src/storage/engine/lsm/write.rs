@@ -8,13 +8,13 @@ use super::compaction::pacer::Admission;
 use super::engine::{Engine, Writer};
 use super::key::SEQNO_MAX;
 use super::shared::KIND_BATCH;
-use crate::storage::limits::check_batch;
-use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
+use crate::engine::limits::check_batch;
+use crate::engine::{Durability, Error, Result, Seqno, WriteBatch};
 use crate::util::blocking::may_block;
 use crate::wal::{Level, Position};
 
 impl Engine {
-    /// See [`StorageEngine::write`](crate::storage::StorageEngine::write).
+    /// See [`StorageEngine::write`](crate::engine::StorageEngine::write).
     pub(super) fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<Seqno> {
         check_batch(batch)?;
         if batch.is_empty() {
@@ -27,7 +27,7 @@ impl Engine {
         Ok(seqno)
     }
 
-    /// See [`StorageEngine::may_wait`](crate::storage::StorageEngine::may_wait).
+    /// See [`StorageEngine::may_wait`](crate::engine::StorageEngine::may_wait).
     pub(super) fn may_wait(&self) -> bool {
         self.pacer.rate().is_some()
     }

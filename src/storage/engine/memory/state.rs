@@ -17,7 +17,7 @@ use std::ops::{Bound, Deref};
 use bytes::Bytes;
 use imbl::OrdMap;
 
-use crate::storage::{Entry, EntryRef, KeyRange, Operation, RESERVED_PREFIX, Seqno, WriteBatch};
+use crate::engine::{Entry, EntryRef, KeyRange, Operation, RESERVED_PREFIX, Seqno, WriteBatch};
 use crate::util::time::Timestamp;
 
 /// A persistent ordered map of entries. Clones share their tree nodes.

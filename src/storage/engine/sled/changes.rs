@@ -10,7 +10,7 @@ use sled::IVec;
 
 use super::rows::{self, State};
 use super::store::Store;
-use crate::storage::{KeyRange, Operation, Result, Seqno, WriteBatch};
+use crate::engine::{KeyRange, Operation, Result, Seqno, WriteBatch};
 use crate::util::time::Timestamp;
 
 /// Maximum number of expired entries that one batch reclaims. This bounds the batch's latency when

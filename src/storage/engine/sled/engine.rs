@@ -23,10 +23,10 @@ use super::rows::{self, State};
 use super::scan::SledScan;
 use super::store::{CoveringRounds, Store};
 use super::versions::Versions;
-use crate::storage::dump::{self, Kind};
-use crate::storage::limits::check_batch;
-use crate::storage::names::NameGuard;
-use crate::storage::{
+use crate::engine::dump::{self, Kind};
+use crate::engine::limits::check_batch;
+use crate::engine::names::NameGuard;
+use crate::engine::{
     Direction, Durability, EngineStatus, EntryRef, KeyRange, Reader, Result, Scan, Seqno,
     StorageEngine, WriteBatch,
 };

@@ -6,7 +6,7 @@
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::storage::Result;
+use crate::engine::Result;
 
 /// The sequence number of a group commit round, which performs one shared sync. Zero means that no
 /// round has run yet.
@@ -75,7 +75,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;
-    use crate::storage::Error;
+    use crate::engine::Error;
 
     #[test]
     fn barrier_after_a_covering_round_costs_nothing() {

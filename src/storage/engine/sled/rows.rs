@@ -15,7 +15,7 @@
 
 use sled::IVec;
 
-use crate::storage::{EntryRef, RESERVED_PREFIX, Seqno};
+use crate::engine::{EntryRef, RESERVED_PREFIX, Seqno};
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
 

@@ -14,7 +14,7 @@ use super::engine::SledView;
 use super::rows;
 use super::store::Store;
 use super::versions::Image;
-use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan, Step};
+use crate::engine::{Direction, EntryRef, KeyRange, Result, Scan, Step};
 
 /// A scan reads in chunks, each limited in both rows and bytes. The limits bound the lock hold
 /// time, and the work wasted if the scan is dropped early.

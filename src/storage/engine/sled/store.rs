@@ -31,20 +31,19 @@
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use parking_lot::{Mutex, MutexGuard};
 use sled::IVec;
 
 use super::SledOptions;
 use super::group::{GroupSync, Round};
-use crate::storage::dump::sync_directory;
-use crate::storage::limits::reserve_for;
-use crate::storage::{Durability, Error, Result, WriteBatch};
+use crate::engine::dump::sync_directory;
+use crate::engine::limits::reserve_for;
+use crate::engine::{Durability, Error, Result, WriteBatch};
 use crate::util::blocking::may_block;
 use crate::util::fs::{FileLock, Operation, private};
 

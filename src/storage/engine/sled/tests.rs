@@ -1,15 +1,14 @@
 //! sled-specific tests: failed syncs, a full disk, invalidated views, and files left by a crash or
 //! by another release.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Barrier;
-use std::thread;
+use std::{fs, thread};
 
 use super::*;
-use crate::storage::testing::{put, rows, value};
-use crate::storage::tests::full_disk::assert_accepts_only_deletes;
-use crate::storage::{Direction, KeyRange, WriteBatch};
+use crate::engine::testing::{put, rows, value};
+use crate::engine::tests::full_disk::assert_accepts_only_deletes;
+use crate::engine::{Direction, KeyRange, WriteBatch};
 use crate::util::time::Timestamp;
 
 fn open(directory: &Path) -> SledEnvironment {

@@ -25,7 +25,7 @@ use std::ops::Bound;
 use sled::IVec;
 
 use super::rows::State;
-use crate::storage::{Error, Result, Seqno};
+use crate::engine::{Error, Result, Seqno};
 
 /// Estimated memory overhead per before-image (the saved previous value of a row).
 const IMAGE_OVERHEAD_BYTES: usize = 96;

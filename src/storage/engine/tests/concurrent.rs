@@ -11,8 +11,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Home, Subject, on_each_engine};
-use crate::storage::testing::{property, put, rows};
-use crate::storage::{Direction, Durability, KeyRange, Reader, StorageEngine, WriteBatch};
+use crate::engine::testing::{property, put, rows};
+use crate::engine::{Direction, Durability, KeyRange, Reader, StorageEngine, WriteBatch};
 use crate::util::time::Timestamp;
 
 const ACCOUNTS: usize = 200;
@@ -178,7 +178,7 @@ fn writers_that_wait_share_syncs_and_lose_nothing(subject: &'static Subject) {
         for writer in 0..WRITERS {
             let engine = &*engines[(writer % 2) as usize];
             scope.spawn(move || {
-                let mut last = crate::storage::Seqno(0);
+                let mut last = crate::engine::Seqno(0);
                 for number in 0..WRITES {
                     let key = [writer.to_be_bytes(), number.to_be_bytes()].concat();
                     let batch = put(&key, b"1");

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use super::{Home, Subject, files_below, on_each_engine};
-use crate::storage::testing::{Row, put, rows, value};
-use crate::storage::{
+use crate::engine::testing::{Row, put, rows, value};
+use crate::engine::{
     Direction, Durability, Error, KEY_BYTES_MAX, KeyRange, VALUE_BYTES_MAX, WriteBatch,
 };
 use crate::util::time::Timestamp;

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use crate::storage::testing::{put, rows, value};
-use crate::storage::{Durability, Environment, Error};
+use crate::engine::testing::{put, rows, value};
+use crate::engine::{Durability, Environment, Error};
 
 /// Checks an `environment` in `directory` that has an engine `main` with the single key `k`. The
 /// free space must be half of the reserve.

@@ -79,16 +79,16 @@ fn open_lsm(directory: &Path, options: LsmOptions) -> Result<Arc<dyn Environment
 macro_rules! on_each_engine {
     ($($(#[$attribute:meta])* $scenario:ident),* $(,)?) => {
         mod memory {
-            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::MEMORY); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::engine::tests::MEMORY); })*
         }
         mod sled {
-            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::SLED); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::engine::tests::SLED); })*
         }
         mod lsm {
-            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::LSM); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::engine::tests::LSM); })*
         }
         mod lsm_tiny {
-            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::storage::tests::LSM_TINY); })*
+            $(#[test] $(#[$attribute])* fn $scenario() { super::$scenario(&$crate::engine::tests::LSM_TINY); })*
         }
     };
 }

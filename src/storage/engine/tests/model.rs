@@ -12,8 +12,8 @@ use proptest::prelude::*;
 
 use super::scans::{ScanMove, check_moves};
 use super::{Home, Subject, on_each_engine};
-use crate::storage::testing::{Row, property};
-use crate::storage::{Direction, Durability, KeyRange, Reader, Seqno, StorageEngine, WriteBatch};
+use crate::engine::testing::{Row, property};
+use crate::engine::{Direction, Durability, KeyRange, Reader, Seqno, StorageEngine, WriteBatch};
 use crate::util::time::Timestamp;
 
 /// Average number of operations per history.

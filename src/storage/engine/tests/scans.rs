@@ -3,21 +3,21 @@
 use std::collections::VecDeque;
 
 use super::{Home, Subject, on_each_engine};
-use crate::storage::testing::Row;
-use crate::storage::{Direction, Durability, KeyRange, RangeSize, Reader, Step, WriteBatch};
+use crate::engine::testing::Row;
+use crate::engine::{Direction, Durability, KeyRange, RangeSize, Reader, Step, WriteBatch};
 use crate::util::time::Timestamp;
 
 on_each_engine!(seeks_reach_near_and_distant_keys, size_estimates_are_close);
 
 /// A call on a scan.
 #[derive(Debug, Clone)]
-pub(in crate::storage) enum ScanMove {
+pub(in crate::engine) enum ScanMove {
     Step(u64),
     Seek(Vec<u8>),
 }
 
 /// Checks the results of `moves` against `rows`, the live rows of `reader` in ascending order.
-pub(in crate::storage) fn check_moves(
+pub(in crate::engine) fn check_moves(
     reader: &dyn Reader,
     range: KeyRange<'_>,
     direction: Direction,

@@ -14,13 +14,11 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use super::{Home, Subject, on_each_engine};
-use crate::storage::testing::rows;
-use crate::storage::{
-    Direction, Durability, EntryRef, KeyRange, Reader, StorageEngine, WriteBatch,
-};
+use crate::engine::testing::rows;
+use crate::engine::{Direction, Durability, EntryRef, KeyRange, Reader, StorageEngine, WriteBatch};
 use crate::util::time::Timestamp;
 
-const SCRIPTS: &str = "src/storage/testscripts";
+const SCRIPTS: &str = "engine/testscripts";
 
 on_each_engine!(golden_scripts_match);
 
@@ -152,7 +150,7 @@ impl Runner {
         }
     }
 
-    fn change(&mut self, change: impl FnOnce(&mut WriteBatch)) -> crate::storage::Result<()> {
+    fn change(&mut self, change: impl FnOnce(&mut WriteBatch)) -> crate::engine::Result<()> {
         if let Some(batch) = &mut self.collecting {
             change(batch);
             return Ok(());

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::engine::lsm::table::fuzzing::parts;
+use crate::engine::lsm::{LsmEnvironment, LsmOptions};
+use crate::engine::{Durability, Environment as _, KeyRange, StorageEngine, WriteBatch};
 use crate::fuzzing::TARGETS;
 use crate::fuzzing::seeds::run_sample;
-use crate::storage::lsm::table::fuzzing::parts;
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-use crate::storage::{Durability, Environment as _, KeyRange, StorageEngine, WriteBatch};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem as _, read_file};
 use crate::util::time::Timestamp;

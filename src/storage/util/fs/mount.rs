@@ -1,7 +1,7 @@
 //! Runs tests on the simulated disk, either directly or through the encrypting file system.
 
 // A dependency would implement the traits of another build of this crate.
-#[path = "../../../../../internal/encryption/src/fs/mod.rs"]
+#[path = "../../../encryption/fs/mod.rs"]
 #[allow(dead_code, unused_imports, unreachable_pub, reason = "the tests use only a part")]
 mod encryption;
 

@@ -3,13 +3,14 @@
 
 use std::io::Read;
 
+use kvstore_storage::util::time::{Clock as _, SystemClock};
+
 use super::{ExportedKey, base64_field, content, emit};
 use crate::batch::event::{BadLine, Sink};
 use crate::batch::fields::Fields;
 use crate::batch::hints::excerpt;
 use crate::batch::objects::Objects;
 use crate::batch::options::InputOptions;
-use crate::util::time::{Clock as _, SystemClock};
 
 /// The fields of a `bulk put` record.
 const FIELDS: [&str; 6] = ["key", "value", "base64", "expiration", "expiration_ttl", "metadata"];

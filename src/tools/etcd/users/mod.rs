@@ -8,15 +8,16 @@ mod translate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::summary::{AccessCounts, Omission, Summary};
-use super::target::{Target, precondition};
-use crate::access::Role;
-use crate::error::Result;
-use crate::net::Client;
-use crate::proto::admin::{
+use kvstore_core::access::Role;
+use kvstore_net::Client;
+use kvstore_net::proto::admin::{
     DeletePasswordRequest, DeleteRoleRequest, GetAccessRequest, GetAccessResponse, Names,
     SetPasswordRequest, SetRoleRequest, SetUserRequest, User, WhoAmIRequest,
 };
+
+use super::summary::{AccessCounts, Omission, Summary};
+use super::target::{Target, precondition};
+use crate::error::Result;
 
 const MARKER_ROLE: &str = "migrating-from-etcd";
 
@@ -51,9 +52,9 @@ pub(super) struct SourceAccess {
     pub(super) is_enabled: bool,
     /// True if there are too many to read.
     pub(super) is_truncated: bool,
-    pub(super) users: Vec<etcd_snapshot::User>,
-    pub(super) roles: Vec<etcd_snapshot::Role>,
-    pub(super) report: etcd_snapshot::ExportReport,
+    pub(super) users: Vec<kvstore_api::etcd_snapshot::User>,
+    pub(super) roles: Vec<kvstore_api::etcd_snapshot::Role>,
+    pub(super) report: kvstore_api::etcd_snapshot::ExportReport,
 }
 
 /// The users and roles to create.

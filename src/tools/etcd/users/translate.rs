@@ -5,19 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etcd_snapshot::{Permission, ROOT};
+use kvstore_api::etcd_snapshot::{Permission, ROOT};
+use kvstore_core::access::{
+    ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, ChangeRecord, Document, Role, User, UserChange,
+    check_password_hash,
+};
+use kvstore_core::types::KEY_BYTES_MAX;
+use kvstore_net::proto::admin::GetAccessResponse;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::loader::native_key;
 use super::super::summary::Omission;
 use super::prefixes::{PREFIXES_MAX, exact_prefixes};
 use super::{AccessPlan, MARKER_ROLE, PlannedUser, SourceAccess};
-use crate::access::{
-    ADMIN, ANONYMOUS, COMMON_NAME_PREFIX, ChangeRecord, Document, Role, User, UserChange,
-    check_password_hash,
-};
-use crate::proto::admin::GetAccessResponse;
-use crate::types::KEY_BYTES_MAX;
 
 struct Translation<'a> {
     source: &'a SourceAccess,
@@ -72,7 +72,7 @@ pub(super) fn translate(
 
 impl<'a> Translation<'a> {
     /// Adds a role, under another name if its own is invalid or has another meaning in the cluster.
-    fn add_role(&mut self, source: &'a etcd_snapshot::Role) {
+    fn add_role(&mut self, source: &'a kvstore_api::etcd_snapshot::Role) {
         let read = self.prefixes(source, Permission::READ, "read");
         let write = self.prefixes(source, Permission::WRITE, "write");
         let original = native_key(&source.name);
@@ -96,7 +96,12 @@ impl<'a> Translation<'a> {
     }
 
     /// Returns the prefixes on which `role` has the permission `kind`.
-    fn prefixes(&mut self, role: &etcd_snapshot::Role, kind: i32, verb: &str) -> Vec<String> {
+    fn prefixes(
+        &mut self,
+        role: &kvstore_api::etcd_snapshot::Role,
+        kind: i32,
+        verb: &str,
+    ) -> Vec<String> {
         let mut prefixes = Vec::new();
         let kinds = [kind, Permission::READ_WRITE];
         for permission in role.permissions.iter().filter(|it| kinds.contains(&it.kind)) {
@@ -131,7 +136,7 @@ impl<'a> Translation<'a> {
     }
 
     /// Adds a user, or returns the reason against it.
-    fn add_user(&mut self, source: &etcd_snapshot::User) -> Result<(), String> {
+    fn add_user(&mut self, source: &kvstore_api::etcd_snapshot::User) -> Result<(), String> {
         let name = native_key(&source.name);
         if name == ANONYMOUS {
             return Err("clients without credentials would get its permissions".to_owned());

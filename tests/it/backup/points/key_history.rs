@@ -1,8 +1,8 @@
 //! The history of keys in backups and restore points.
 
-use kvstore_internal_net::proto::admin::{BeginBackupRequest, EndBackupRequest};
-use kvstore_internal_net::proto::v1::history_service_client::HistoryServiceClient;
-use kvstore_internal_net::proto::v1::{KeyVersion, ListVersionsRequest};
+use kvstore_net::proto::admin::{BeginBackupRequest, EndBackupRequest};
+use kvstore_net::proto::v1::history_service_client::HistoryServiceClient;
+use kvstore_net::proto::v1::{KeyVersion, ListVersionsRequest};
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 
 use super::*;

@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::SnapshotRequest;
-use kvstore_internal_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvstore_net::proto::etcd::etcdserverpb::SnapshotRequest;
+use kvstore_net::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use tempfile::TempDir;
 
 use crate::harness::ports::free_port;

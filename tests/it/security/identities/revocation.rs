@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvstore_internal_net::proto::v1::WatchRequest;
+use kvstore_net::proto::v1::WatchRequest;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use tokio::time::timeout;

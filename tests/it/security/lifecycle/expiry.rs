@@ -1,10 +1,10 @@
 //! Tests how connections and streams end when a client certificate expires.
 
 use futures::{StreamExt as _, stream};
-use kvstore_internal_net::net::tls::connect_secured;
-use kvstore_internal_net::proto::etcd::etcdserverpb as etcd;
-use kvstore_internal_net::proto::v1::WatchRequest;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::etcd::etcdserverpb as etcd;
+use kvstore_net::proto::v1::WatchRequest;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::tls::connect_secured;
 use rustls::HandshakeKind;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;

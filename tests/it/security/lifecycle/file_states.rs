@@ -6,9 +6,9 @@ use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use kvstore_internal_net::net::tls::{connect_secured, key_of, operator_proof};
-use kvstore_internal_net::net::{KeepAlive, open_over};
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::tls::{connect_secured, key_of, operator_proof};
+use kvstore_net::{KeepAlive, open_over};
 use rustix::process::Signal;
 
 use super::pki::{Holder, admin, authority};

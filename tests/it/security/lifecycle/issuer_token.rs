@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvstore_internal_net::net::tls::provider;
+use kvstore_net::tls::provider;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;

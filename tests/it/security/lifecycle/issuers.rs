@@ -1,6 +1,6 @@
 //! Tests CAs that are unfit to issue certificates.
 
-use kvstore_internal_net::net::tls::connect_secured;
+use kvstore_net::tls::connect_secured;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyUsagePurpose, date_time_ymd};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

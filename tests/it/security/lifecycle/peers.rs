@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kvstore_internal_net::net::Client;
-use kvstore_internal_net::net::tls::CallerSecurity;
+use kvstore_net::Client;
+use kvstore_net::tls::CallerSecurity;
 use tokio::task::spawn_blocking;
 
 use super::pki::{Holder, authority, expiring, node};

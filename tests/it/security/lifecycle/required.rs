@@ -1,8 +1,8 @@
 //! Tests `kvstore.security.client-certificates: required`.
 
-use kvstore_internal_net::proto::etcd::etcdserverpb::AuthenticateRequest;
-use kvstore_internal_net::proto::etcd::etcdserverpb::auth_client::AuthClient;
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::etcd::etcdserverpb::AuthenticateRequest;
+use kvstore_net::proto::etcd::etcdserverpb::auth_client::AuthClient;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
 use tonic::Code;
 use tonic::transport::Channel;
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use kvstore_internal_net::net::tls::count_revocation_lists;
+use kvstore_net::tls::count_revocation_lists;
 use rand::prelude::*;
 use rcgen::{DnType, DnValue};
 use rustix::process::Signal;

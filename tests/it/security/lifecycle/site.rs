@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use kvstore_internal_net::net::tls::{connect_secured, provider};
-use kvstore_internal_net::net::{Endpoint, KeepAlive, open_over};
-use kvstore_internal_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::tls::{connect_secured, provider};
+use kvstore_net::{Endpoint, KeepAlive, open_over};
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

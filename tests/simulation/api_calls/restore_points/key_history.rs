@@ -1,15 +1,16 @@
 //! The history of keys in backups and restore points.
 
-use super::*;
-use crate::cluster::{ClusterState, HistoryLimits, ShardLayout};
-use crate::command::{
+use kvstore_core::cluster::{ClusterState, HistoryLimits, ShardLayout};
+use kvstore_core::command::{
     Attribution, AttributionFields, Change, Command, Commit, DetailedStep, KeyHistoryCommand,
     Outcome, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
 };
-use crate::raft::types::GroupId;
-use crate::sim::wait;
-use crate::state_machine::key_history::rows::VersionRow;
-use crate::types::{Key, ShardId, Value};
+use kvstore_core::types::{Key, ShardId, Value};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::key_history::rows::VersionRow;
+use kvstore_simulator::wait;
+
+use super::*;
 
 fn key(name: &str) -> Key {
     Key::new(format!("h/{name}")).expect("a key")

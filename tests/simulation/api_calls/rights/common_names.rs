@@ -1,7 +1,8 @@
 //! Tests that a common name cannot be bound while some nodes would ignore it.
 
+use kvstore_net::proto::admin::{Names, SetUserRequest};
+
 use super::*;
-use crate::proto::admin::{Names, SetUserRequest};
 
 #[tokio::test]
 async fn binding_a_common_name_needs_cluster_version_5() {

@@ -1,10 +1,11 @@
 //! Tests the ownership of leases, their listing, and the validation of lease requests.
 
-use super::*;
-use crate::proto::admin::{DeleteUserRequest, Names, SetUserRequest};
-use crate::proto::v1::{
+use kvstore_net::proto::admin::{DeleteUserRequest, Names, SetUserRequest};
+use kvstore_net::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, ListLeasesRequest, RenewLeasesRequest, RevokeLeaseRequest,
 };
+
+use super::*;
 
 type Client = KvServiceClient<CallerChannel>;
 

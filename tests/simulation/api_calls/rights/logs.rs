@@ -64,7 +64,7 @@ async fn refusals_are_audited_with_id_and_hash_of_the_key() {
     let mut other = KvServiceClient::new(node.channel_with(named));
     other.batch_get(batch).await.expect_err("one of the keys has another prefix");
     let log = String::from_utf8_lossy(&log.0.lock()).into_owned();
-    let hash = crate::access::hash_of_key(b"a/1");
+    let hash = kvstore_core::access::hash_of_key(b"a/1");
     assert_eq!(log.matches(&format!("key_hash=\"{hash}\"")).count(), 4, "{log}");
     for letter in "PWO".chars() {
         assert!(log.contains(&format!("x_request_id=\"id-of-{letter}\"")), "{log}");

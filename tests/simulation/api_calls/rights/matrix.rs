@@ -4,13 +4,13 @@
 //! The test fails if a method or path is missing from the tables below. A new method or path
 //! requires `admin` until the authentication middleware and the tables are updated.
 
+use kvstore_net::proto::v1::{
+    GetVersionRequest, ListVersionsRequest, PlanRollbackRequest, RollbackRequest,
+};
+use kvstore_net::proto::{DESCRIPTORS, OPENAPI};
 use prost_types::FileDescriptorSet;
 
 use super::*;
-use crate::proto::v1::{
-    GetVersionRequest, ListVersionsRequest, PlanRollbackRequest, RollbackRequest,
-};
-use crate::proto::{DESCRIPTORS, OPENAPI};
 
 /// All callers that do not present an invalid credential.
 const OPEN: &str = "ncPROWA";
@@ -346,9 +346,11 @@ fn message(method: &str) -> Vec<u8> {
         // have the same protobuf field numbers in both.
         "Scan" | "DeleteRange" => scan.encode_to_vec(),
         "Aggregate" => {
-            parse::<crate::proto::v1::AggregateRequest>(r#"{"prefix": "a/"}"#).encode_to_vec()
+            parse::<kvstore_net::proto::v1::AggregateRequest>(r#"{"prefix": "a/"}"#).encode_to_vec()
         }
-        "Query" => parse::<crate::proto::v1::QueryRequest>(r#"{"prefix": "a/"}"#).encode_to_vec(),
+        "Query" => {
+            parse::<kvstore_net::proto::v1::QueryRequest>(r#"{"prefix": "a/"}"#).encode_to_vec()
+        }
         "ListVersions" | "ReadAt" | "CountVersions" => {
             parse::<ListVersionsRequest>(r#"{"key": "a/1"}"#).encode_to_vec()
         }
@@ -384,7 +386,7 @@ fn served() -> Vec<String> {
             paths.extend(service.method.iter().map(|method| path(method.name())));
         }
     }
-    let peers = include_str!("../../../../../proto/kvstore/raft/v1/raft.proto").lines();
+    let peers = include_str!("../../../../proto/kvstore/raft/v1/raft.proto").lines();
     let peers = peers.filter_map(|line| line.trim().strip_prefix("rpc ")?.split_once('('));
     paths.extend(peers.map(|(name, _)| format!("/kvstore.raft.v1.RaftService/{name}")));
     paths

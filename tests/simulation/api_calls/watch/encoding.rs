@@ -4,20 +4,20 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use http::HeaderMap;
 use http_body_util::BodyExt as _;
+use kvstore_api::call::Call;
+use kvstore_core::access::Caller;
+use kvstore_core::error::Result;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::kv_service_server::KvServiceServer;
+use kvstore_net::proto::v1::put_request::Content;
+use kvstore_net::proto::v1::{DeleteRequest, PutRequest, WatchRequest, WatchResponse};
 use prost::Message as _;
 use tokio::time::resume;
 use tonic::body::Body;
 use tower::ServiceExt as _;
 
 use super::idle_node;
-use crate::access::Caller;
-use crate::api::call::Call;
 use crate::api_calls::{Bench, put};
-use crate::error::Result;
-use crate::proto::v1::kv_service_client::KvServiceClient;
-use crate::proto::v1::kv_service_server::KvServiceServer;
-use crate::proto::v1::put_request::Content;
-use crate::proto::v1::{DeleteRequest, PutRequest, WatchRequest, WatchResponse};
 
 fn framed(message: &[u8]) -> Vec<u8> {
     let length = u32::try_from(message.len()).expect("a small message").to_be_bytes();

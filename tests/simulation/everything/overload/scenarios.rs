@@ -4,21 +4,21 @@
 use std::time::Duration;
 
 use futures::future::{join_all, try_join, try_join_all};
+use kvstore_api::call::Call;
+use kvstore_core::access::Caller;
+use kvstore_core::error::{Reason, Result};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::node::LogLimits;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1;
+use kvstore_simulator::{NodeIndex, Shape, seeds, shape, simulate};
 use tokio::time::{Instant, sleep};
 
 use super::super::Check;
 use super::super::client::Request;
 use super::super::deployment::Deployment;
 use super::{await_recovery, check_amplification, limit_bandwidth, put, raw_put, total_sent};
-use crate::access::Caller;
-use crate::api::call::Call;
-use crate::db::node::LogLimits;
-use crate::error::{Reason, Result};
-use crate::injected_bugs::{self, Bug};
-use crate::proto::v1;
-use crate::raft::types::GroupId;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{NodeIndex, Shape, seeds, shape, simulate};
 
 const MB: usize = 1_000_000;
 const SECOND: Duration = Duration::from_secs(1);

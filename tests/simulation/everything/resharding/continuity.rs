@@ -6,14 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_simulator::Shape;
+
 use super::super::deployment::Deployment;
 use super::super::lifecycle::Extent;
 use super::super::run::{random_shape, run_with};
 use super::super::world::World;
 use super::super::{run_seeds, workloads};
 use super::{SEEDS, deploy_manual};
-use crate::shard::ChangeLogLimits;
-use crate::sim::Shape;
 
 /// Longer than any run, including the jumps of its clocks.
 const HISTORY: ChangeLogLimits = ChangeLogLimits { time: Duration::from_hours(24), bytes: 1 << 30 };

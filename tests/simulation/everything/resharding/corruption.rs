@@ -1,13 +1,14 @@
 //! Changes a value on the leader of a source alone, and checks that the targets have the right value.
 
+use kvstore_core::cluster::ShardGroups;
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::record::document_key;
+use kvstore_storage::engine::{Durability, WriteBatch};
+
 use super::super::Check;
 use super::super::client::Client;
 use super::super::run::eventually;
 use super::super::workloads::requests::put;
-use crate::cluster::ShardGroups;
-use crate::raft::types::GroupId;
-use crate::state_machine::record::document_key;
-use crate::storage::{Durability, WriteBatch};
 
 /// The stored value, whose only digit is the last byte of its row.
 const VALUE: u64 = 1;

@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::ShardGroups;
+use kvstore_db::node::{Admission, PAUSE_MAX, pause_writes};
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::{GrayFault, NodeIndex};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
@@ -10,10 +14,6 @@ use super::super::Check;
 use super::super::lifecycle::Operator;
 use super::Absence;
 use super::stages::{Resharding, Stage};
-use crate::cluster::ShardGroups;
-use crate::db::node::{Admission, PAUSE_MAX, pause_writes};
-use crate::raft::types::GroupId;
-use crate::sim::{GrayFault, NodeIndex};
 
 /// A fault, with the stage at which it begins.
 pub(in super::super) type AimedFault = (Stage, Fault);

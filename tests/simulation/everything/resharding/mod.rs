@@ -24,6 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join;
+use kvstore_core::cluster::{Capability, ShardLayout};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_simulator::{NodeIndex, Shape, Weather};
 
 use self::corruption::CorruptKey;
 pub(super) use self::faults::{AimedFault, Fault};
@@ -34,9 +37,6 @@ use super::lifecycle::{Extent, Operator};
 use super::run::{KEY_GROUPS, eventually, has_key_groups, random_history, random_shape, run_with};
 use super::world::{SplitSpan, World};
 use super::{Check, run_seeds, run_subset_in, workloads};
-use crate::cluster::{Capability, ShardLayout};
-use crate::shard::ChangeLogLimits;
-use crate::sim::{NodeIndex, Shape, Weather};
 
 /// The shard counts that follow the initial shard.
 const COUNTS: [u32; 4] = [4, 6, 2, 1];

@@ -4,6 +4,15 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
+use kvstore_api::call::Call;
+use kvstore_core::access::Caller;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1::{
+    BatchGetRequest, BatchPutRequest, Consistency, DeleteRangeRequest, GrantLeaseRequest,
+    PutRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest, TxnRequest,
+};
+use kvstore_simulator::seeds::{run_all, selected};
+use kvstore_simulator::{Shape, shape, simulate};
 use tokio::time::Instant;
 
 use super::super::Check;
@@ -14,15 +23,6 @@ use super::super::workloads::requests::{add, batch, keys, put, txn};
 use super::super::world::World;
 use super::stages::{Resharding, Stage};
 use super::{COUNTS, deploy_manual};
-use crate::access::Caller;
-use crate::api::call::Call;
-use crate::proto::v1::{
-    BatchGetRequest, BatchPutRequest, Consistency, DeleteRangeRequest, GrantLeaseRequest,
-    PutRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest, TxnRequest,
-};
-use crate::shard::ChangeLogLimits;
-use crate::sim::seeds::{run_all, selected};
-use crate::sim::{Shape, shape, simulate};
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 

@@ -3,6 +3,15 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvstore_backup::Agent;
+use kvstore_backup::points::simulated::{SimArchive, SimWriter};
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1::put_request::Content;
+use kvstore_net::proto::v1::{DeleteRequest, GrantLeaseRequest, PutRequest, TouchRequest};
+use kvstore_simulator::{NodeIndex, Shape, shape, simulate};
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::Clock as _;
 use tokio::time::{Instant, sleep};
 
 use super::super::Check;
@@ -12,15 +21,6 @@ use super::super::run::eventually;
 use super::super::world::World;
 use super::deploy_manual;
 use super::stages::{Resharding, Stage};
-use crate::backup::Agent;
-use crate::backup::points::simulated::{SimArchive, SimWriter};
-use crate::injected_bugs::{self, Bug};
-use crate::proto::v1::put_request::Content;
-use crate::proto::v1::{DeleteRequest, GrantLeaseRequest, PutRequest, TouchRequest};
-use crate::shard::ChangeLogLimits;
-use crate::sim::{NodeIndex, Shape, shape, simulate};
-use crate::util::fs::FileSystem;
-use crate::util::time::Clock as _;
 
 /// A seed whose reshardings introduce key groups.
 const SEED: u64 = 0;

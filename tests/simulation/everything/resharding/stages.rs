@@ -4,22 +4,22 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_backup::key_group_rule;
+use kvstore_core::cluster::{ClusterState, ShardGroups, ShardLayout};
+use kvstore_core::error::{Error, Reason};
+use kvstore_core::types::ShardId;
+use kvstore_db::node::ReshardingPhase;
+use kvstore_db::raft::types::GroupId;
+use kvstore_net::proto::admin::admin_service_server::AdminService as _;
+use kvstore_net::proto::admin::maintenance_service_server::MaintenanceService as _;
+use kvstore_net::proto::admin::{CancelSplitRequest, SplitClusterRequest};
+use kvstore_simulator::{Cluster, NodeIndex};
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Status};
 use tonic_types::StatusExt as _;
 
 use super::super::Check;
 use super::super::client::{Client, TIMEOUT};
-use crate::backup::key_group_rule;
-use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
-use crate::db::node::ReshardingPhase;
-use crate::error::{Error, Reason};
-use crate::proto::admin::admin_service_server::AdminService as _;
-use crate::proto::admin::maintenance_service_server::MaintenanceService as _;
-use crate::proto::admin::{CancelSplitRequest, SplitClusterRequest};
-use crate::raft::types::GroupId;
-use crate::sim::{Cluster, NodeIndex};
-use crate::types::ShardId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

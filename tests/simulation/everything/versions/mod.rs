@@ -11,17 +11,17 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kvstore_api::Api;
+use kvstore_api::call::Call;
+use kvstore_api::operations::{Unary, UnaryVisitor, visit_unary};
+use kvstore_core::access::Caller;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_simulator::{Shape, shape};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::client::Client;
 use super::liveness::on_shape;
-use crate::access::Caller;
-use crate::api::Api;
-use crate::api::call::Call;
-use crate::api::operations::{Unary, UnaryVisitor, visit_unary};
-use crate::error::{Error, Reason, Result};
-use crate::sim::{Shape, shape};
 
 /// Sends requests in their JSON form, as the user `ada`.
 struct Tester<'a> {

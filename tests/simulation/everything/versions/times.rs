@@ -1,7 +1,8 @@
 //! Reads of a past time, wrong clocks, and the lifetimes that a rollback restores.
 
+use kvstore_db::injected_bugs::{self, Bug};
+
 use super::*;
-use crate::injected_bugs::{self, Bug};
 
 const HOUR_MS: i64 = 3_600_000;
 

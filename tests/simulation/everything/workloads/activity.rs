@@ -5,16 +5,16 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::v1::{GetActivityRequest, GetActivityResponse};
+use kvstore_simulator::{Shape, shape};
 use tokio::time::sleep;
 
 use super::super::Check;
 use super::super::client::Client;
 use super::super::liveness::on_shape;
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::error::{Error, Reason};
-use crate::proto::v1::{GetActivityRequest, GetActivityResponse};
-use crate::sim::{Shape, shape};
 
 const KEY: &str = "activity/hot";
 const USER: &str = "ada";

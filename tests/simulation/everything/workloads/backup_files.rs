@@ -1,13 +1,13 @@
 //! VerifyBackupFile. A node never reports an intact SSTable as corrupt, and sends the request to
 //! another node only if the cluster version allows it.
 
+use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::timeout;
 
 use super::super::client::Client;
 use super::backups::CREATE_MAX;
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, NodeName, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 
 pub(super) struct BackupFiles {
     pub(super) clients: u32,

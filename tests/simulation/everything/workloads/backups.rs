@@ -9,6 +9,14 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_backup::LoadRow;
+use kvstore_backup::simulated::SimBackup;
+use kvstore_core::cluster::ShardLayout;
+use kvstore_core::types::LeaseId;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1::{Item, item};
+use kvstore_simulator::Shape;
+use kvstore_storage::util::fs::FileSystem;
 use tokio::time::timeout;
 
 use super::super::Check;
@@ -16,14 +24,6 @@ use super::super::client::Client;
 use super::super::deployment::{COPIES, Deployment};
 use super::super::world::{Entries, Snapshot, World};
 use super::{Profile, Step, Workload, metadata};
-use crate::backup::LoadRow;
-use crate::backup::simulated::SimBackup;
-use crate::cluster::ShardLayout;
-use crate::proto::v1::{Item, item};
-use crate::shard::ChangeLogLimits;
-use crate::sim::Shape;
-use crate::types::LeaseId;
-use crate::util::fs::FileSystem;
 
 /// Time after which the client abandons a backup. A node waits two minutes for a checkpoint, and
 /// the simulated network has no keepalives that would report a lost response sooner.

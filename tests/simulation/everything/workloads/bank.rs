@@ -2,13 +2,13 @@
 //! whenever they are read: within a transfer, and in every SNAPSHOT BatchGet, snapshot and backup.
 
 use futures::future::try_join_all;
+use kvstore_net::proto::v1::{Consistency, item, operation_result};
 
 use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Entry, Snapshot, World};
 use super::requests::{add, get, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::proto::v1::{Consistency, item, operation_result};
 
 const PREFIX: &str = "bank/";
 const ACCOUNTS: usize = 5;

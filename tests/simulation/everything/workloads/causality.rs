@@ -14,6 +14,11 @@ use std::pin::pin;
 
 use futures::TryStreamExt as _;
 use futures::future::{try_join, try_join_all};
+use kvstore_core::cluster::{Capability, VersionGate as _, placement_hash, slice_of};
+use kvstore_net::proto::v1::{
+    BatchGetRequest, Consistency, CountRequest, FieldTest, Item, RangeRequest, ScanRequest,
+    TxnRequest, WatchRequest, field_test, operation_result, scan_response,
+};
 use tokio::time::timeout;
 
 use super::super::Check;
@@ -22,11 +27,6 @@ use super::super::world::{Snapshot, World};
 use super::requests::{get, less_than, store, txn};
 use super::watch::WATCH_MAX;
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, VersionGate as _, placement_hash, slice_of};
-use crate::proto::v1::{
-    BatchGetRequest, Consistency, CountRequest, FieldTest, Item, RangeRequest, ScanRequest,
-    TxnRequest, WatchRequest, field_test, operation_result, scan_response,
-};
 
 const CHAINS: usize = 3;
 const WRITES_PER_STEP: usize = 2;

@@ -1,13 +1,13 @@
 //! The online consistency check, under load and faults. It must never report a healthy replica as
 //! inconsistent.
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_db::node::check::Verdict;
 use tokio::time::Instant;
 
 use super::super::Check;
 use super::super::client::{Client, TIMEOUT};
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::db::node::check::Verdict;
 
 pub(super) struct ConsistencyChecks;
 

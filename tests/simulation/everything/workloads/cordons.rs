@@ -1,10 +1,11 @@
 //! Cordons and uncordons random nodes. An acknowledged change is in the cluster state, and the
 //! other workloads check that the resulting leadership transfers break no guarantee.
 
+use kvstore_core::cluster::NodeName;
+
 use super::super::Check;
 use super::super::client::Client;
 use super::{Profile, Step, Workload};
-use crate::cluster::NodeName;
 
 pub(super) struct Cordons {
     pub(super) clients: u32,
@@ -34,7 +35,7 @@ impl Workload for Cordons {
             let name = cluster.name(world.pick(&cluster.present()));
 
             // Another random number would change the pinned seeds of the injected bugs.
-            let checks_quorums = !crate::injected_bugs::is_any() && world.one_in(2);
+            let checks_quorums = !kvstore_db::injected_bugs::is_any() && world.one_in(2);
             let cordoned = client.call(async |at, _| {
                 if checks_quorums {
                     at.member.cordon_safely(name.clone()).await?;

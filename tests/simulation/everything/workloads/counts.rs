@@ -1,9 +1,10 @@
 //! Key counts. Replicas cache counts under load and faults, and the final count must still be right.
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
+
 use super::super::client::Client;
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 
 pub(super) struct Counts;
 

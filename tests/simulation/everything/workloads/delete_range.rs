@@ -1,10 +1,11 @@
 //! DeleteRange removes all keys within its bounds and no others. If it fails as "not applied", it
 //! has removed nothing.
 
+use kvstore_net::proto::v1::DeleteRangeRequest;
+
 use super::super::client::{Client, is_unknown};
 use super::requests::{batch, keys};
 use super::{Profile, Step, Workload};
-use crate::proto::v1::DeleteRangeRequest;
 
 /// Number of keys written in each workload step. All but the first and the last are then deleted.
 const KEYS: usize = 8;

@@ -4,19 +4,19 @@
 use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::error::{Error, Reason};
+use kvstore_db::node::Node;
+use kvstore_db::node::events::EventKind;
+use kvstore_net::proto::admin::maintenance_service_server::MaintenanceService as _;
+use kvstore_net::proto::admin::{ClusterEvent, ListEventsRequest};
+use kvstore_net::proto::v1::DeleteRangeRequest;
 use tonic::Request;
 
 use super::super::Check;
 use super::super::client::Client;
 use super::requests::{batch, keys};
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::db::node::Node;
-use crate::db::node::events::EventKind;
-use crate::error::{Error, Reason};
-use crate::proto::admin::maintenance_service_server::MaintenanceService as _;
-use crate::proto::admin::{ClusterEvent, ListEventsRequest};
-use crate::proto::v1::DeleteRangeRequest;
 
 /// Only this many of the latest deletes are checked, because the list is bounded.
 const CHECKED_MAX: usize = 30;

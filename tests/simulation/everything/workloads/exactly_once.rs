@@ -9,17 +9,17 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use kvstore_core::error::Reason;
+use kvstore_net::proto::v1::{
+    EventKind, GrantLeaseRequest, PollRequest, PutOperation, RevokeLeaseRequest, TxnRequest,
+    WatchRequest, WatchResponse,
+};
 use tokio::time::{Instant, timeout};
 
 use super::super::Check;
 use super::super::client::{Client, TIMEOUT};
 use super::requests::{delete, keys, store_with, txn};
 use super::{Profile, Step, Workload};
-use crate::error::Reason;
-use crate::proto::v1::{
-    EventKind, GrantLeaseRequest, PollRequest, PutOperation, RevokeLeaseRequest, TxnRequest,
-    WatchRequest, WatchResponse,
-};
 
 const PREFIX: &str = "once/";
 

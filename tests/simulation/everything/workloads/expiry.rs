@@ -9,6 +9,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use futures::future::try_join;
+use kvstore_core::cluster::Capability;
+use kvstore_net::proto::v1::condition::Test;
+use kvstore_net::proto::v1::{BatchPutRequest, Consistency, TxnRequest};
 use tokio::time::Instant;
 
 use super::super::Check;
@@ -16,9 +19,6 @@ use super::super::client::{Client, TIMEOUT};
 use super::super::world::{Moment, Snapshot, World};
 use super::requests::{batch, condition, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::proto::v1::condition::Test;
-use crate::proto::v1::{BatchPutRequest, Consistency, TxnRequest};
 
 const TTL_SECONDS: u32 = 1;
 const TTL_MS: u64 = 1_000;

@@ -3,11 +3,12 @@
 //! Unlike `expiry`, this workload reads single keys. It can therefore see a key expire in one source
 //! after another source has closed.
 
+use kvstore_net::proto::v1::PutRequest;
+
 use super::super::client::Client;
 use super::expiry::TOLERANCE_MS;
 use super::requests::put;
 use super::{Profile, Step, Workload};
-use crate::proto::v1::PutRequest;
 
 const TTL_MS: u64 = 1_000;
 

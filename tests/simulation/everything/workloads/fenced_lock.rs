@@ -4,17 +4,18 @@
 //! tokens in the resource never decrease, a write within the lease's TTL succeeds, and the write of
 //! a holder that has stalled until the lock expired fails.
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::Reason;
+use kvstore_net::proto::v1::condition::Test;
+use kvstore_net::proto::v1::{
+    GrantLeaseRequest, PutRequest, RevokeLeaseRequest, TxnRequest, item, operation_result,
+};
+
 use super::super::Check;
 use super::super::client::Client;
 use super::expiry::TOLERANCE_MS;
 use super::requests::{condition, get, put, store, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::Reason;
-use crate::proto::v1::condition::Test;
-use crate::proto::v1::{
-    GrantLeaseRequest, PutRequest, RevokeLeaseRequest, TxnRequest, item, operation_result,
-};
 
 const LOCK: &str = "lock/holder";
 const TTL_MS: u64 = 1_000;

@@ -7,6 +7,12 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::error::{Error, Reason};
+use kvstore_db::raft::types::GroupId;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::v1::{Consistency, DeleteRangeRequest};
+use kvstore_simulator::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 use tokio::time::Instant;
 
 use super::super::Check;
@@ -15,12 +21,6 @@ use super::super::deployment::Deployment;
 use super::super::world::World;
 use super::requests::{batch, delete, keys, store, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::error::{Error, Reason};
-use crate::proto::v1::{Consistency, DeleteRangeRequest};
-use crate::raft::types::GroupId;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 
 pub(super) struct FullDisk {
     clients: u32,

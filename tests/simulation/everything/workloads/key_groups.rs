@@ -8,15 +8,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use kvstore_net::proto::v1::{
+    Consistency, DeleteRangeRequest, EventKind, RangeRequest, TxnRequest, WatchRequest,
+};
 use tokio::time::timeout;
 
 use super::super::Check;
 use super::super::client::Client;
 use super::requests::{add, batch, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::proto::v1::{
-    Consistency, DeleteRangeRequest, EventKind, RangeRequest, TxnRequest, WatchRequest,
-};
 
 const KEYS: usize = 3;
 

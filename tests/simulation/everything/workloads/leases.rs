@@ -7,22 +7,23 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::Capability;
+use kvstore_core::command::TtlSeconds;
+use kvstore_core::error::Reason;
+use kvstore_core::types::LeaseId;
+use kvstore_db::router::LeaseLimit;
+use kvstore_net::proto::v1::{
+    GetLeaseRequest, GrantLeaseRequest, ListLeasesRequest, PutOperation, PutRequest,
+    RenewLeasesRequest, RevokeLeaseRequest, TxnRequest,
+};
+
 use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Entries, Moment, Snapshot, World};
 use super::expiry::TOLERANCE_MS;
 use super::requests::{keys, merge, put, store, store_with, touch, txn};
 use super::{Profile, Step, Workload};
-use crate::access::{Permission, allow};
-use crate::cluster::Capability;
-use crate::command::TtlSeconds;
-use crate::db::router::LeaseLimit;
-use crate::error::Reason;
-use crate::proto::v1::{
-    GetLeaseRequest, GrantLeaseRequest, ListLeasesRequest, PutOperation, PutRequest,
-    RenewLeasesRequest, RevokeLeaseRequest, TxnRequest,
-};
-use crate::types::LeaseId;
 
 /// The TTL of the long lease, in seconds.
 const LONG_TTL: u32 = 3_600;

@@ -5,15 +5,15 @@
 
 use std::cell::Cell;
 
+use kvstore_core::error::Result;
+use kvstore_net::proto::v1::condition::Test;
+use kvstore_net::proto::v1::{Consistency, TxnRequest};
 use linz::lists::{Lists, Read};
 
 use super::super::client::{Client, is_unknown};
 use super::super::world::Entries;
 use super::requests::{condition, store, txn};
 use super::{Profile, Step, Workload};
-use crate::error::Result;
-use crate::proto::v1::condition::Test;
-use crate::proto::v1::{Consistency, TxnRequest};
 
 /// Number of lists in use at a time.
 const LISTS: u64 = 5;

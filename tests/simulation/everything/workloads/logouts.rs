@@ -2,13 +2,14 @@
 
 use std::cell::Cell;
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::Reason;
+use kvstore_net::proto::v1::{DeleteRequest, PutRequest};
+
 use super::super::Check;
 use super::super::client::Client;
 use super::requests::put;
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::Reason;
-use crate::proto::v1::{DeleteRequest, PutRequest};
 
 /// Much longer than a run.
 const TTL_SECONDS: u32 = 100_000;

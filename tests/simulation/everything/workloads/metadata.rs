@@ -5,6 +5,13 @@
 
 use std::time::Duration;
 
+use kvstore_core::access::{Document, User};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::Node;
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::admin::admin_service_server::AdminService as _;
+use kvstore_net::proto::admin::{BackupSchedule, EndRestoreRequest, RestoreMetadataRequest};
+use kvstore_simulator::{shape, simulate};
 use tonic::Request;
 
 use super::super::Check;
@@ -12,13 +19,6 @@ use super::super::client::Client;
 use super::super::deployment::Deployment;
 use super::super::world::World;
 use super::{Profile, Step, Workload};
-use crate::access::{Document, User};
-use crate::db::node::Node;
-use crate::error::{Error, Reason, Result};
-use crate::proto::admin::admin_service_server::AdminService as _;
-use crate::proto::admin::{BackupSchedule, EndRestoreRequest, RestoreMetadataRequest};
-use crate::shard::ChangeLogLimits;
-use crate::sim::{shape, simulate};
 
 /// The user whose rate limit identifies a request. Every request has this user, because deleting a
 /// user records the real time, which would break replays.

@@ -49,12 +49,12 @@ mod versions;
 mod watch;
 
 use futures::future::LocalBoxFuture;
+use kvstore_core::cluster::Capability;
 
 use super::Check;
 use super::client::Client;
 use super::run::has_key_groups;
 use super::world::{Snapshot, World};
-use crate::cluster::Capability;
 
 /// An asynchronous check.
 pub(super) type Step<'a> = LocalBoxFuture<'a, Check>;
@@ -108,9 +108,9 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
     ];
     workloads.extend(without_indexes(seed));
 
-    let clients = u32::from(seed % 4 == 3 && !crate::injected_bugs::is_any());
+    let clients = u32::from(seed % 4 == 3 && !kvstore_db::injected_bugs::is_any());
     workloads.push(Box::new(revocations::Revocations::new(clients)));
-    if !crate::injected_bugs::is_any() {
+    if !kvstore_db::injected_bugs::is_any() {
         workloads.push(Box::new(key_history::KeyHistory::new(2, 1_500)));
         workloads.push(Box::new(past_bank::PastBank::new(3, 1_500)));
         workloads.push(Box::new(quotas::Quotas::default()));
@@ -267,7 +267,7 @@ pub(super) fn of_quotas() -> Vec<Box<dyn Workload>> {
         Box::new(consistency::ConsistencyChecks),
         Box::new(backups::Backups::default()),
     ];
-    if !crate::injected_bugs::is_any() {
+    if !kvstore_db::injected_bugs::is_any() {
         workloads.push(Box::new(shrinking::Shrinking::default()));
     }
     workloads

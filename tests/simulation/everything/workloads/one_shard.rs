@@ -4,15 +4,15 @@
 use std::cell::Cell;
 
 use futures::future::try_join;
+use kvstore_core::cluster::{Capability, ShardLayout};
+use kvstore_net::proto::v1::{
+    BatchPutRequest, Consistency, GrantLeaseRequest, PutOperation, RevokeLeaseRequest, TxnRequest,
+};
 
 use super::super::Check;
 use super::super::client::Client;
 use super::requests::{batch, store_with, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, ShardLayout};
-use crate::proto::v1::{
-    BatchPutRequest, Consistency, GrantLeaseRequest, PutOperation, RevokeLeaseRequest, TxnRequest,
-};
 
 /// The prefix of the keys. Their leases outlast a run, so they stay in a restored cluster.
 pub(super) const PREFIX: &str = "shard/";

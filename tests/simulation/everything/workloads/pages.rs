@@ -2,11 +2,11 @@
 //! throughout. Each page is read at a random node, while other keys of the range are created and deleted.
 
 use futures::future::join;
+use kvstore_net::proto::v1::{DeleteRequest, RangeRequest};
 
 use super::super::client::Client;
 use super::requests::{batch, keys, put};
 use super::{Profile, Step, Workload};
-use crate::proto::v1::{DeleteRequest, RangeRequest};
 
 const PREFIX: &str = "page/";
 

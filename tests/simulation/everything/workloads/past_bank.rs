@@ -6,15 +6,16 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Kind, Reason};
+use kvstore_net::proto::v1::{EnableHistoryRequest, KeyVersion, ReadAtRequest, key_version};
+
 use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Moment, Snapshot};
 use super::key_history::read_versions;
 use super::requests::{add, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::{Error, Kind, Reason};
-use crate::proto::v1::{EnableHistoryRequest, KeyVersion, ReadAtRequest, key_version};
 
 const PATTERN: &str = "ledger/*/";
 const ACCOUNTS: usize = 4;

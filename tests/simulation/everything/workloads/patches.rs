@@ -3,14 +3,15 @@
 
 use std::cell::Cell;
 
+use kvstore_core::cluster::Capability;
+use kvstore_net::proto::v1::condition::Test;
+use kvstore_net::proto::v1::{AddOperation, PatchRequest, TxnRequest, patch_request};
+
 use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Snapshot, World};
 use super::requests::{add_with, condition, keys, less_than, merge, store, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::proto::v1::condition::Test;
-use crate::proto::v1::{AddOperation, PatchRequest, TxnRequest, patch_request};
 
 const PREFIX: &str = "patch/";
 const DOCUMENTS: usize = 3;

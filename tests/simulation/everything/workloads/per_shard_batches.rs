@@ -6,6 +6,9 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use kvstore_core::command::{Change, Command};
+use kvstore_core::types::{Key, RequestId, Value};
+use kvstore_net::proto::v1::BatchPutRequest;
 use tokio::time::timeout;
 
 use super::super::Check;
@@ -13,9 +16,6 @@ use super::super::client::Client;
 use super::super::world::Moment;
 use super::requests::{batch, keys};
 use super::{Profile, Step, Workload};
-use crate::command::{Change, Command};
-use crate::proto::v1::BatchPutRequest;
-use crate::types::{Key, RequestId, Value};
 
 const KEYS: usize = 4;
 

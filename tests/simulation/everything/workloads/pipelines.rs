@@ -5,18 +5,18 @@
 
 use futures::StreamExt as _;
 use futures::future::join;
+use kvstore_core::cluster::Capability;
+use kvstore_net::proto::v1::pipeline_service_server::PipelineService;
+use kvstore_net::proto::v1::pipelined_result::Outcome;
+use kvstore_net::proto::v1::{
+    Consistency, GetRequest, GetResponse, PipelineRequest, PipelinedCall, PutRequest, PutResponse,
+};
 use prost::Message as _;
 use tonic::{Code, Request};
 
 use super::super::client::Client;
 use super::requests::{keys, put};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::proto::v1::pipeline_service_server::PipelineService;
-use crate::proto::v1::pipelined_result::Outcome;
-use crate::proto::v1::{
-    Consistency, GetRequest, GetResponse, PipelineRequest, PipelinedCall, PutRequest, PutResponse,
-};
 
 const KEYS: usize = 4;
 

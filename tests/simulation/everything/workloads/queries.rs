@@ -9,6 +9,11 @@ use std::fmt::Debug;
 use std::pin::pin;
 
 use futures::TryStreamExt as _;
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_net::proto::v1::{
+    Consistency, CountRequest, EventKind, Item, RangeRequest, TxnRequest, WatchRequest, item,
+};
 use tokio::time::timeout;
 
 use super::super::Check;
@@ -16,11 +21,6 @@ use super::super::client::Client;
 use super::requests::{less_than, store, txn};
 use super::watch::WATCH_MAX;
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{
-    Consistency, CountRequest, EventKind, Item, RangeRequest, TxnRequest, WatchRequest, item,
-};
 
 const PREFIX: &str = "query/";
 const NAMES: [&str; 7] = ["a", "a/1", "a/2", "b", "c/1/x", "c/2", "d"];

@@ -5,6 +5,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::v1::{
+    GetUsageRequest, ListTenantsRequest, PutRequest, SetQuotaRequest, TxnRequest,
+};
 use tokio::time::{Instant, sleep};
 
 use super::super::Check;
@@ -12,11 +17,6 @@ use super::super::client::{Client, TIMEOUT};
 use super::super::world::{Entries, Moment, Snapshot};
 use super::requests::{batch, delete, keys, put, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::{Error, Reason};
-use crate::proto::v1::{
-    GetUsageRequest, ListTenantsRequest, PutRequest, SetQuotaRequest, TxnRequest,
-};
 
 const PREFIX: &str = "quota/";
 const KEYS_MAX: usize = 6;

@@ -3,14 +3,14 @@
 //! The operation history must be linearizable. In particular, key versions must increase, and a
 //! write that failed as "not applied" must never be visible.
 
+use kvstore_core::error::{Kind, Result};
+use kvstore_net::proto::v1::{DeleteRequest, PutRequest};
 use linz::{Action, Answer, Outcome, STATES_MAX, Value, Verdict, Version, check};
 
 use super::super::client::{Client, is_unknown};
 use super::super::world::{Entry, Snapshot};
 use super::requests::{keys, put};
 use super::{Profile, Step, Workload};
-use crate::error::{Kind, Result};
-use crate::proto::v1::{DeleteRequest, PutRequest};
 
 pub(super) struct Registers;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::proto::v1::{
+use kvstore_net::proto::v1::{
     AddOperation, BatchPutRequest, Condition, DeleteOperation, FieldTest, GetOperation, Operation,
     PatchOperation, PutOperation, PutRequest, TouchOperation, TxnRequest, condition, field_test,
     operation, patch_operation, put_operation, put_request,

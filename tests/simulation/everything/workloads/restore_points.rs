@@ -9,6 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_backup::points::simulated::{SimArchive, SimWriter};
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_db::node::Node;
+use kvstore_net::proto::v1::{PutRequest, put_request};
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::time::Clock as _;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
@@ -17,13 +24,6 @@ use super::super::client::Client;
 use super::super::deployment::COPIES;
 use super::backups::CREATE_MAX;
 use super::{Profile, Step, Workload};
-use crate::backup::points::simulated::{SimArchive, SimWriter};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::db::node::Node;
-use crate::error::{Error, Reason, Result};
-use crate::proto::v1::{PutRequest, put_request};
-use crate::util::fs::FileSystem;
-use crate::util::time::Clock as _;
 
 /// The number of rounds in which a healthy cluster must produce a restorable point.
 const FINAL_ROUNDS: u32 = 60;

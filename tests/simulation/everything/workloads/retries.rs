@@ -8,17 +8,17 @@
 use std::cell::RefCell;
 
 use futures::future::LocalBoxFuture;
+use kvstore_api::Api;
+use kvstore_api::call::Call;
+use kvstore_core::error::Result;
+use kvstore_net::proto::v1::session_response::Result as Response;
+use kvstore_net::proto::v1::{BatchPutRequest, Consistency, DeleteRequest, PutRequest, TxnRequest};
 
 use super::super::Check;
 use super::super::client::{Client, Request};
 use super::super::world::{Moment, Snapshot};
 use super::requests::{add, batch, keys, put, txn};
 use super::{Profile, Step, Workload};
-use crate::api::Api;
-use crate::api::call::Call;
-use crate::error::Result;
-use crate::proto::v1::session_response::Result as Response;
-use crate::proto::v1::{BatchPutRequest, Consistency, DeleteRequest, PutRequest, TxnRequest};
 
 /// Clients whose index is at least this value send their retries only to nodes that have just
 /// started.

@@ -6,13 +6,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use kvstore_api::ClusterAdmin as _;
+use kvstore_core::access::{CertificateId, ChangeRecord, Document, Revocation};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::Result;
+use kvstore_storage::util::time::Timestamp;
+
 use super::super::client::Client;
 use super::{Profile, Step, Workload};
-use crate::access::{CertificateId, ChangeRecord, Document, Revocation};
-use crate::api::ClusterAdmin as _;
-use crate::cluster::Capability;
-use crate::error::Result;
-use crate::util::time::Timestamp;
 
 /// The expiry of all certificates, in the year 2096.
 const EXPIRY: Timestamp = Timestamp::from_millis(4_000_000_000_000);

@@ -8,6 +8,15 @@ use std::time::Duration;
 
 use futures::future::join;
 use futures::{StreamExt as _, stream};
+use kvstore_api::grpc::buffers::RequestStream;
+use kvstore_api::grpc::session::Session;
+use kvstore_net::proto::codec::PublicCodec;
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::session_response::Result as Response;
+use kvstore_net::proto::v1::{
+    Consistency, DeleteRequest, GetRequest, PutRequest, SessionRequest, SessionResponse,
+    get_response,
+};
 use tokio::time::sleep;
 use tonic::codec::{Codec as _, EncodeBody};
 use tonic::{Code, Request, Streaming};
@@ -17,15 +26,6 @@ use super::super::client::Client;
 use super::super::world::World;
 use super::requests::{batch, keys, put};
 use super::{Profile, Step, Workload};
-use crate::api::grpc::buffers::RequestStream;
-use crate::api::grpc::session::Session;
-use crate::proto::codec::PublicCodec;
-use crate::proto::v1::session_request::Operation;
-use crate::proto::v1::session_response::Result as Response;
-use crate::proto::v1::{
-    Consistency, DeleteRequest, GetRequest, PutRequest, SessionRequest, SessionResponse,
-    get_response,
-};
 
 /// The operations of a step. Each write stores its operation's id.
 const OPERATIONS: u64 = 16;

@@ -3,14 +3,14 @@
 
 use std::cell::Cell;
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::v1::{EnableHistoryRequest, PutRequest, SetQuotaRequest, put_request};
 use tokio::time::Instant;
 
 use super::super::Check;
 use super::super::client::{Client, TIMEOUT};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::{Error, Reason};
-use crate::proto::v1::{EnableHistoryRequest, PutRequest, SetQuotaRequest, put_request};
 
 const PREFIX: &str = "shrink/";
 const BYTES_MAX: u64 = 500;

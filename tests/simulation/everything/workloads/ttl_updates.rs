@@ -6,13 +6,16 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::Reason;
+use kvstore_net::proto::v1::{
+    AddOperation, BatchGetRequest, PutOperation, TouchRequest, TxnRequest,
+};
+
 use super::super::Check;
 use super::super::client::Client;
 use super::requests::{add_with, delete, keys, store_with, touch, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::Reason;
-use crate::proto::v1::{AddOperation, BatchGetRequest, PutOperation, TouchRequest, TxnRequest};
 
 const PREFIX: &str = "touch/";
 const KEYS: usize = 2;

@@ -4,11 +4,12 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::ShardLayout;
+use kvstore_net::proto::v1::DeleteRequest;
+
 use super::super::client::Client;
 use super::requests::{keys, put};
 use super::{Profile, Step, Workload};
-use crate::cluster::ShardLayout;
-use crate::proto::v1::DeleteRequest;
 
 pub(super) struct Versions {
     clients: u32,

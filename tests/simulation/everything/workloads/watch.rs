@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use kvstore_net::proto::v1::{EventKind, WatchRequest, WatchResponse};
 use tokio::time::{Instant, timeout};
 
 use super::super::Check;
@@ -17,7 +18,6 @@ use super::super::client::{Client, TIMEOUT};
 use super::super::world::{Entries, Entry, World};
 use super::requests::{add, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
 const COUNTERS: &str = "counter/";
 

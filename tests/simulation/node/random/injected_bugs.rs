@@ -6,11 +6,10 @@
 //! right after a restart, so `scenarios.rs` covers those bugs. Likewise, `moves.rs` covers nodes
 //! that erase or create a replica based on a stale state, and `false_hints.rs` covers early elections.
 
+use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_simulator::run::{Plan, run};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-
-use crate::injected_bugs::{self, Bug};
-use crate::sim::run::{Plan, run};
 
 /// Maximum number of seeds that the simulation may need to catch an injected bug.
 const SEEDS: u64 = 60;

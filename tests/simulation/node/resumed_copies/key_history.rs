@@ -1,9 +1,10 @@
 //! Scenarios in which the history of keys changes during the copy of a resharding.
 
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
+use kvstore_core::command::{Command, KeyHistoryCommand};
+use kvstore_db::state_machine::key_history::rows::{read_timeline, read_version};
+
 use super::*;
-use crate::cluster::{HistoryCatalog, HistoryPolicy};
-use crate::command::{Command, KeyHistoryCommand};
-use crate::state_machine::key_history::rows::{read_timeline, read_version};
 
 impl Scenario {
     /// Makes `id` the only policy of the sources. It keeps three versions of every key.

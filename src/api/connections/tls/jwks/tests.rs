@@ -3,7 +3,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, get_current_timestamp};
-use kvstore_internal_core::error::Reason;
+use kvstore_core::access::Document;
+use kvstore_core::error::Reason;
+use kvstore_net::tls::{Authority, CA, ISSUER_CA};
 use parking_lot::Mutex;
 use rcgen::{KeyPair, PKCS_ED25519};
 use serde_json::json;
@@ -15,10 +17,8 @@ use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
-use crate::access::Document;
-use crate::net::tls::{Authority, CA, ISSUER_CA};
-use crate::tls::tests::{fill, node, now, open};
-use crate::tls::{AcceptedStream, Tls};
+use crate::connections::tls::tests::{fill, node, now, open};
+use crate::connections::tls::{AcceptedStream, Tls};
 
 /// Returns a key set with one new key, and a token signed with that key.
 fn key_and_token(kid: &str) -> (String, String) {

@@ -6,10 +6,10 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
+use kvstore_net::proto::otlp::PartialSuccess;
 use prost::Message as _;
 
 use super::*;
-use crate::proto::otlp::PartialSuccess;
 
 /// Starts a collector that responds with `statuses` in order, and rejects one span with each 200.
 /// Returns its URL and the requests that it receives.

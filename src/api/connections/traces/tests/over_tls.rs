@@ -5,6 +5,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use kvstore_net::tls::{Authority, IssuedCertificate, Subject, provider};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use prost::Message as _;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -14,8 +16,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::net::tls::{Authority, IssuedCertificate, Subject, provider};
-use crate::util::time::{Clock as _, SystemClock};
 
 const PROTOCOLS: [&str; 2] = ["grpc", "http/protobuf"];
 

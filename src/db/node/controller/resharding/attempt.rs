@@ -7,6 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _};
+use kvstore_core::command::{
+    Change, Command, IndexCommand, KeyHistoryCommand, QuotaCommand, Reshard, Split,
+};
+use kvstore_core::error::{Error, Reason, Result};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,11 +24,6 @@ use super::source_checks::{self, Verification};
 use super::survey::{self, Survey};
 use super::switch::Switch;
 use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
-use crate::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _};
-use crate::command::{
-    Change, Command, IndexCommand, KeyHistoryCommand, QuotaCommand, Reshard, Split,
-};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 

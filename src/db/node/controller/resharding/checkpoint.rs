@@ -10,20 +10,20 @@
 
 use std::fmt;
 
+use kvstore_core::command::{Change, Reshard};
+use kvstore_core::error::Result;
+use kvstore_core::types::REQUEST_ID_KEPT;
+use kvstore_storage::engine::{EntryRef, Reader};
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::clocks::SourceOrigin;
 use super::messages::ResumableCopy;
-use crate::command::{Change, Reshard};
-use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::key_history::rows::{HistoryRowKey, Timeline};
 use crate::state_machine::record::{DOCUMENT, REQUEST, StoredDocument};
 use crate::state_machine::resumption::read_checkpoint;
 use crate::state_machine::{ChangeLogBounds, last_version};
-use crate::storage::{EntryRef, Reader};
-use crate::types::REQUEST_ID_KEPT;
-use crate::util::time::Timestamp;
 
 /// The cursor of a finished scan.
 pub(super) const SCAN_END: [u8; 1] = [u8::MAX];

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::cluster::IndexCatalog;
+use kvstore_core::command::CopiedRow;
+use kvstore_core::error::{Error, Result};
+use kvstore_storage::engine::{Direction, EntryRef, KeyRange, StorageEngine};
+use kvstore_storage::util::time::Timestamp;
 
 use super::checkpoint::{SCAN_END, Watermark};
 use super::clocks::millis_between;
 use super::verification::ReadSet;
-use crate::cluster::IndexCatalog;
-use crate::command::CopiedRow;
-use crate::error::{Error, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::copied_history::{HISTORY_ROWS, read_trim_marker};
 use crate::state_machine::copied_leases;
@@ -19,8 +21,6 @@ use crate::state_machine::key_history::rows::TIMELINE;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_kinds::copied_prefixes;
 use crate::state_machine::row_router::RowRouter;
-use crate::storage::{Direction, EntryRef, KeyRange, StorageEngine};
-use crate::util::time::Timestamp;
 
 /// Maximum number of rows in a chunk, which bounds the index rows that a target writes for it.
 const ROWS_MAX: usize = 10_000;

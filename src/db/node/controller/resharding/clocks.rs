@@ -20,10 +20,9 @@
 
 use std::time::Duration;
 
+use kvstore_storage::util::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-
-use crate::util::time::Timestamp;
 
 /// Returns the milliseconds from `start` to `end`; 0 if `end` is not later.
 pub(super) const fn millis_between(start: Timestamp, end: Timestamp) -> u64 {

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::attempt::Attempt;
@@ -15,8 +17,6 @@ use super::messages::{Request, Response};
 use super::progress::{CoordinatorStatus, ReshardingPhase, ReshardingProgress};
 use super::survey::Survey;
 use super::{Plan, resumption, rpc, until_state};
-use crate::cluster::{Capability, ClusterState, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::replica::Replica;
 

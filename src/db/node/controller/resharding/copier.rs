@@ -14,6 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvstore_core::command::{Change, Reshard, Split};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::checkpoints::CheckpointWriter;
@@ -24,8 +27,6 @@ use super::job::{Job, Source};
 use super::messages::{Goal, Stage};
 use super::verification::{ReadSet, Verifier, wait_for_index};
 use super::{FAN_OUT_MAX, rpc, run_all, superseded, survey};
-use crate::command::{Change, Reshard, Split};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::raft::blocking::offload;
@@ -35,7 +36,6 @@ use crate::raft::types::LeaderId;
 use crate::state_machine::copied_history::HISTORY_ROWS;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_router::RowRouter;
-use crate::util::time::Timestamp;
 
 /// Bounds on the weight of a chunk, which follows the measured throughput.
 const CHUNK_BYTES_MIN: usize = 32 << 10;

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Plan, until_state};
-use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::raft::copy_space::CopySpace;

@@ -1,8 +1,8 @@
 //! Estimates by how much a node's disk use grows at the peak of a resharding.
 
+use kvstore_core::cluster::ShardLayout;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::ShardLayout;
 use crate::node::controller::split_prediction::ShardSize;
 use crate::state_machine::footprint::Footprint;
 
@@ -151,8 +151,9 @@ fn redistribute(sources: &[u64], count: usize, received: Overlap) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
+    use kvstore_core::cluster::KeyGroups;
+
     use super::*;
-    use crate::cluster::KeyGroups;
 
     #[test]
     fn targets_get_the_bytes_of_the_sources_that_they_overlap() {

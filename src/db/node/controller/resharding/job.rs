@@ -7,6 +7,8 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -15,11 +17,9 @@ use tokio_util::sync::CancellationToken;
 use super::clocks::{FastestClock, SourceOrigin, millis};
 use super::messages::{Assignment, CopyReport, Goal, ResumableCopy};
 use super::{Plan, copier, rpc, run_all, superseded, until_state};
-use crate::error::{Error, Reason, Result};
 use crate::node::{Node, ShardRoute};
 use crate::raft::state::changes::TrackingBudget;
 use crate::raft::types::random_id;
-use crate::util::time::Timestamp;
 
 /// Maximum number of sources that a node scans at a time.
 const SCANS_MAX: usize = 2;

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use kvstore_core::cluster::{
+    Capability, ChangePosition, NodeName, ShardGroups, SwitchRecord, VersionGate as _,
+};
+use kvstore_core::error::{Error, Reason, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::messages::{Request, Response};
 use super::{Plan, rpc, survey};
-use crate::cluster::{
-    Capability, ChangePosition, NodeName, ShardGroups, SwitchRecord, VersionGate as _,
-};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::replica::Replica;
 use crate::state_machine::log_copy::position_before;

@@ -62,14 +62,14 @@ use std::sync::{Arc, OnceLock};
 use futures::StreamExt as _;
 use futures::future::{join, join4};
 use futures::stream::FuturesUnordered;
+use kvstore_core::cluster::{ClusterState, ShardGroups, TransitionError};
+use kvstore_core::error::{Error, Reason, Result};
 use parking_lot::Mutex;
 
 use self::job::JobSlot;
 use self::progress::CoordinatorStatus;
 use self::stall::ReshardingStall;
 use self::verification::witness::WitnessPermits;
-use crate::cluster::{ClusterState, ShardGroups, TransitionError};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 
 /// Maximum number of groups that one operation addresses concurrently.

@@ -1,8 +1,9 @@
 //! Finds the marks that keep full tenants blocked across a switch. They only bridge the time until the
 //! quota coordinator has summed the targets, so the search is bounded instead of complete.
 
-use crate::command::QuotaMark;
-use crate::error::{Error, Reason, Result};
+use kvstore_core::command::QuotaMark;
+use kvstore_core::error::{Error, Reason, Result};
+
 use crate::node::quotas::{Fullness, known_usage};
 use crate::raft::blocking::offload;
 use crate::raft::replica::Replica;

@@ -3,6 +3,9 @@
 //! Either all sources resume or none, because a target cannot discard the rows of only one source.
 
 use futures::future::pending;
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::command::{Change, Reshard, Split};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep};
 
 use super::attempt::Attempt;
@@ -10,9 +13,6 @@ use super::checkpoint::{Checkpoint, CopyCounts, Obstacle};
 use super::messages::{LogCoverage, ResumableCopy};
 use super::survey::Survey;
 use super::{FAN_OUT_MAX, Plan, run_all, source_checks, superseded};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::command::{Change, Reshard, Split};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::{Node, ShardRoute};
 

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep};
 
 use super::messages::{RPC, Request, Response};
 use super::{job, log_positions, survey};
-use crate::cluster::{Capability, NodeName, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 
 /// Time to wait for a response, in election timeouts. A long poll takes one.

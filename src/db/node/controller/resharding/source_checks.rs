@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::sleep;
 
 use super::{Plan, run_all};
-use crate::cluster::{Capability, NodeName, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::node::check::agreement::{check_agreement, until_agreement};

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::cluster::{Capability, ClusterState, NodeName, VersionGate as _};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::estimate::{CopySize, Overhead, target_sizes};
-use crate::cluster::{Capability, ClusterState, NodeName, VersionGate as _};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::node::controller::split_prediction::{ShardSize, SplitPrediction, SurveyEffort};
 use crate::node::peer_rpc::{Encoding, PeerRpc};
@@ -20,7 +21,6 @@ use crate::raft::blocking::blocking;
 use crate::raft::types::GroupId;
 use crate::raft::{DiskPressure, Replica};
 use crate::state_machine::footprint::Footprint;
-use crate::types::ShardId;
 
 const RPC: PeerRpc<(), SpaceReport> =
     PeerRpc::new(AskKind::SplitSpace, Encoding::EMPTY, Encoding::JSON);

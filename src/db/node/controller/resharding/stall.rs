@@ -6,11 +6,13 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::{
+    Capability, ClusterState, NodeName, ShardGroups, VersionGate as _, list,
+};
 use tokio::time::{Instant, sleep};
 
 use super::progress::{ReshardingPhase, ReshardingProgress};
 use super::{Plan, coordinator, survey, until_state};
-use crate::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _, list};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::state_machine::indexes::ShardIndex;

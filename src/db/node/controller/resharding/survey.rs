@@ -7,6 +7,8 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use kvstore_core::cluster::{NodeName, ShardGroups};
+use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checkpoint::Checkpoint;
@@ -15,8 +17,6 @@ use super::messages::{
     Assignment, LogCoverage, Request, Response, ResumableCopy, SourceReport, TargetsReport,
 };
 use super::{Plan, rpc};
-use crate::cluster::{NodeName, ShardGroups};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::replica::Replica;
 use crate::state_machine::indexes::ShardIndex;

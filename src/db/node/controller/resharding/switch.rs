@@ -8,6 +8,10 @@
 use std::time::Duration;
 
 use futures::future::{try_join, try_join3};
+use kvstore_core::cluster::{ClusterState, SwitchRecord, TransitionError};
+use kvstore_core::command::{Change, Reshard, Split};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Version;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempt::Attempt;
@@ -15,11 +19,7 @@ use super::clocks::millis;
 use super::log_positions::{self, LogReports, LogStage};
 use super::messages::{Goal, Stage};
 use super::progress::ReshardingPhase;
-use crate::cluster::{ClusterState, SwitchRecord, TransitionError};
-use crate::command::{Change, Reshard, Split};
-use crate::error::{Error, Reason, Result};
 use crate::raft::replica::RETRY_PAUSE;
-use crate::types::Version;
 
 /// The drain's deadline and the backoff grow with the failed switches, up to this number.
 const FAILURES_COUNTED_MAX: u32 = 8;

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use kvstore_core::cluster::ClusterState;
+use kvstore_core::command::Split;
 use tokio::time::timeout;
 
 use super::messages::{Request, Response};
 use super::{Plan, rpc, survey, until_state};
-use crate::cluster::ClusterState;
-use crate::command::Split;
 use crate::injected_bugs::{self, Bug};
 use crate::node::{Node, ShardRoute};
 

@@ -9,10 +9,11 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::ClusterState;
+
 use super::cost_model::{CostModel, Utilization, real};
 use super::workload::{Reports, WorkloadReport};
 use super::{AdaptivePolicy, Recommendation, SplitCause, SplitProposal, may_grow};
-use crate::cluster::ClusterState;
 use crate::node::SplitPolicy;
 use crate::node::request_mix::RequestMix;
 

@@ -19,6 +19,10 @@ mod workload;
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{
+    ClusterState, NodeLifecycle, NodeName, ShardLayout, SplitPreference, SplitRequest,
+    TransitionError, Weight,
+};
 use serde::{Deserialize, Serialize};
 
 use self::assessment::Assessment;
@@ -26,10 +30,6 @@ pub(super) use self::monitor::WorkloadMonitor;
 pub use self::workload::CpuMeter;
 pub(in crate::node) use self::workload::Workload;
 use self::workload::{Poll, Reports};
-use crate::cluster::{
-    ClusterState, NodeLifecycle, NodeName, ShardLayout, SplitPreference, SplitRequest,
-    TransitionError, Weight,
-};
 use crate::node::Node;
 use crate::node::request_mix::RequestMix;
 

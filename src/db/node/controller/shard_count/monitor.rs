@@ -5,13 +5,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use kvstore_core::cluster::{ClusterState, Epoch, NodeName};
 use tokio::time::Instant;
 
 use super::assessment::Assessment;
 use super::cost_model::real;
 use super::workload::{Poll, RECENT_SAMPLES, Reports};
 use super::{AdaptivePolicy, may_grow};
-use crate::cluster::{ClusterState, Epoch, NodeName};
 use crate::node::Node;
 
 #[derive(Default)]

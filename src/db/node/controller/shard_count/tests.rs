@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::cluster::{Capability, Settings};
+
 use super::cost_model::Utilization;
 use super::workload::WorkloadReport;
 use super::*;
-use crate::cluster::{Capability, Settings};
 use crate::node::SplitPolicy;
 use crate::node::request_mix::Arrivals;
 use crate::node::testing::newcomer;

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use kvstore_core::cluster::NodeName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::cost_model::Utilization;
 use super::{SAMPLES_PER_WINDOW, SplitProposal};
-use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::node::controller::resharding::space::footprint;
 use crate::node::peer_rpc::{Encoding, PeerRpc};

@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
+use kvstore_core::cluster::{
+    Capability, ClusterState, NodeName, ShardLayout, SplitRequest, VersionGate as _,
+};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::SHARDS_MAX;
+use kvstore_storage::engine::{Direction, KeyRange};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use self::survey::{RowVisitor, WorkLimit, survey};
-use crate::cluster::{
-    Capability, ClusterState, NodeName, ShardLayout, SplitRequest, VersionGate as _,
-};
-use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::offload;
 use crate::raft::types::GroupId;
-use crate::storage::{Direction, KeyRange};
-use crate::types::SHARDS_MAX;
 
 const RPC: PeerRpc<SurveyRequest, Result<SplitPrediction, String>> =
     PeerRpc::new(AskKind::SplitPrediction, Encoding::JSON, Encoding::JSON);

@@ -9,15 +9,15 @@
 
 use std::time::Duration;
 
+use kvstore_core::cluster::{IndexCatalog, ShardLayout};
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{Direction, KeyRange};
+use kvstore_storage::util::caching::without_caching;
 use tokio::time::Instant;
 use xxhash_rust::xxh64::xxh64;
 
 use super::{ShardSize, SplitPrediction};
-use crate::cluster::{IndexCatalog, ShardLayout};
-use crate::error::Result;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument};
-use crate::storage::{Direction, KeyRange};
-use crate::util::caching::without_caching;
 
 /// The cost of starting a scan, in bytes. It also bounds the number of prefixes in memory.
 const SEEK_BYTES: u64 = 16 << 10;
@@ -244,8 +244,9 @@ mod tests {
     use std::collections::BTreeSet;
     use std::ops::Bound::{Excluded, Included};
 
+    use kvstore_core::cluster::KeyGroups;
+
     use super::*;
-    use crate::cluster::KeyGroups;
 
     const LAYOUT: ShardLayout =
         ShardLayout { shards: 8, key_groups: Some(KeyGroups { delimiter: '/', segments: 1 }) };

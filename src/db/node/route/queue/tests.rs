@@ -9,16 +9,16 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use kvstore_core::command::{Change, Outcome, Prepare, Txn, TxnId, TxnStep};
+use kvstore_core::types::{Key, RequestId, ShardId, Value, Version};
 use tokio::time::{advance, timeout};
 
 use super::*;
-use crate::command::{Change, Outcome, Prepare, Txn, TxnId, TxnStep};
 use crate::node::route::forwarding::into_messages;
 use crate::node::route::window::WriteWindows;
 use crate::raft::message::Rejection;
 use crate::raft::queued::{COMMAND_OVERHEAD_BYTES, RETRY_AFTER};
 use crate::raft::types::GroupId;
-use crate::types::{Key, RequestId, ShardId, Value, Version};
 
 const PATIENCE: Duration = Duration::from_secs(4);
 

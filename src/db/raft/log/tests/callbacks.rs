@@ -4,13 +4,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt as _;
+use kvstore_storage::util::fs::RealFileSystem;
 use openraft::errors::LeaderChanged;
 use openraft::storage::LeaderBoundedStreamError;
 
 use super::workload::poll;
 use super::*;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
-use crate::util::fs::RealFileSystem;
 
 fn real(dir: &tempfile::TempDir) -> LogStore {
     let options = LogOptions { background: Background::Threads, ..small(1) };

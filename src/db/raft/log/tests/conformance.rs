@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use kvstore_storage::util::fs::RealFileSystem;
+use kvstore_storage::util::fs::sim::Operation;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tokio::runtime::Builder;
@@ -12,8 +14,6 @@ use super::machine::Machine;
 use super::workload::{GROUPS, Run, World};
 use super::*;
 use crate::raft::types::TypeConfig;
-use crate::util::fs::RealFileSystem;
-use crate::util::fs::sim::Operation;
 
 const GROUP: GroupId = GroupId(7);
 

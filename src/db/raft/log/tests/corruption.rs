@@ -1,10 +1,11 @@
 //! Tests that corruption is reported with the file and offset, and that missing data is never
 //! ignored.
 
+use kvstore_storage::util::fs::FileSystem as _;
+use kvstore_storage::wal::Kind;
+
 use super::super::record::{ENTRIES, FORGET, STATE, TRUNCATE, encode_entries, encode_truncate};
 use super::*;
-use crate::util::fs::FileSystem as _;
-use crate::wal::Kind;
 
 /// Writes raw records (owner, kind, body) directly to a WAL, and opens it as a log.
 fn written(records: &[(u64, Kind, Vec<u8>)]) -> io::Result<LogStore> {

@@ -3,10 +3,11 @@
 //! Every waiting caller must get a result, and no write may be falsely acknowledged. After a write
 //! error, the log must reject all later writes.
 
+use kvstore_storage::util::fs::FileSystem as _;
+use kvstore_storage::util::fs::sim::{Effect, Fault};
+
 use super::workload::{Run, World, check};
 use super::*;
-use crate::util::fs::FileSystem as _;
-use crate::util::fs::sim::{Effect, Fault};
 
 const STEPS: u32 = 50;
 
@@ -90,7 +91,7 @@ fn failed_sync_fails_its_callback_and_all_later_writes() {
     let mut voter = log.clone();
     let mut saved: std::pin::Pin<Box<dyn Future<Output = _>>> = Box::pin(voter.save_vote(&vote));
     assert!(workload::poll(&mut saved).is_none(), "a vote waits for its sync");
-    fs.inject(Fault::next(crate::util::fs::sim::Operation::Sync, ".wal", Effect::Io));
+    fs.inject(Fault::next(kvstore_storage::util::fs::sim::Operation::Sync, ".wal", Effect::Io));
     let error = done(&store, flushed).expect_err("not durable");
     assert!(error.to_string().contains("sync of /log/"), "{error}");
     assert!(done(&store, saved).is_err());

@@ -13,12 +13,12 @@ mod workload;
 
 use std::future::Future;
 
+use kvstore_storage::util::fs::sim::SimFileSystem;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 pub(crate) use self::workload::entry;
 pub(super) use self::workload::{append, id, now};
 use super::*;
-use crate::util::fs::sim::SimFileSystem;
 
 const DIR: &str = "/log";
 

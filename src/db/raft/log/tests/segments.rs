@@ -1,9 +1,10 @@
 //! Tests space reclamation: which groups pin segments, which group is chosen to purge, and that a
 //! crash during reclamation loses nothing.
 
+use kvstore_storage::util::fs::FileSystem as _;
+
 use super::*;
 use crate::raft::types::Vote;
-use crate::util::fs::FileSystem as _;
 
 const IDLE: GroupId = GroupId(1);
 const BUSY: GroupId = GroupId(2);

@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use kvstore_core::command::Proposal;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
@@ -20,7 +21,6 @@ use openraft::vote::RaftLeaderId as _;
 
 use super::super::record::encode_entries;
 use super::*;
-use crate::command::Proposal;
 use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
 pub(super) const GROUPS: u32 = 3;

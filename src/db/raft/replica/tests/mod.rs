@@ -11,25 +11,25 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use kvstore_core::command::{Change, Command};
+use kvstore_core::ticket::{Ticket, ticket};
+use kvstore_core::types::{Key, Value};
+use kvstore_net::peers::Progress;
+use kvstore_net::peers::transport::{Failure, Lane, Transport};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::util::fs::FileSystem;
+use kvstore_storage::util::fs::sim::SimFileSystem;
+use kvstore_storage::util::time::SystemClock;
+use kvstore_storage::wal::Level;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::command::{Change, Command};
-use crate::peers::Progress;
-use crate::peers::transport::{Failure, Lane, Transport};
 use crate::raft::log::tests::opened;
 use crate::raft::message::Request;
 use crate::raft::queued::{Origin, QueuedCommands};
 use crate::raft::types::{AppendReply, Vote, VoteReply, seeded};
 use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace};
-use crate::storage::memory::MemoryEnvironment;
-use crate::ticket::{Ticket, ticket};
-use crate::types::{Key, Value};
-use crate::util::fs::FileSystem;
-use crate::util::fs::sim::SimFileSystem;
-use crate::util::time::SystemClock;
-use crate::wal::Level;
 
 const GROUP: GroupId = GroupId(0);
 

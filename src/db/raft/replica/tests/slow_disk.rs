@@ -4,16 +4,16 @@
 use std::sync::Weak;
 use std::sync::mpsc::sync_channel;
 
+use kvstore_core::command::Outcome;
+use kvstore_core::types::Version;
+use kvstore_storage::engine::{Durability, Environment as _, testing};
+use kvstore_storage::wal::Background;
 use tokio::runtime::{Handle, Runtime};
 
 use super::*;
-use crate::command::Outcome;
 use crate::raft::log::LogStore;
 use crate::raft::log::tests::entry;
 use crate::raft::stalling_disk::Disk;
-use crate::storage::{Durability, Environment as _, testing};
-use crate::types::Version;
-use crate::wal::Background;
 
 /// How long a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(20);

@@ -1,10 +1,11 @@
 //! Tests stopping a standalone replica. The committer runs on the test's thread, so all items that
 //! a test queues between two awaits are processed in the same group commit.
 
+use kvstore_core::command::{Operation, Outcome, Prepare, Txn, TxnId, TxnStep};
+use kvstore_core::types::ShardId;
+
 use super::*;
-use crate::command::{Operation, Outcome, Prepare, Txn, TxnId, TxnStep};
 use crate::raft::replica::StandaloneWriter;
-use crate::types::ShardId;
 
 const TXN: TxnId = TxnId(1);
 

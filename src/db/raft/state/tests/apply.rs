@@ -1,11 +1,11 @@
 //! Tests that the same entries produce the same state, and that entries are never applied before
 //! they are durable in the log.
 
+use kvstore_core::command::{CopiedRow, Split};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::command::{CopiedRow, Split};
 use crate::state_machine::record::{document_header, document_key};
 
 /// One replica applies entries in chunks, with restarts and moves to other nodes in between. The

@@ -1,5 +1,7 @@
 //! Tests reconstructing a stopped node's state from its log and engines.
 
+use kvstore_storage::engine::lsm::{ClosedEngine, Inspection};
+use kvstore_storage::wal::Level;
 use openraft::storage::RaftLogStorage as _;
 
 use super::super::closed::{LocalReplicas, is_other};
@@ -7,8 +9,6 @@ use super::super::hash::view_hash;
 use super::*;
 use crate::raft::log::{ClosedLog, GroupLog, LogOptions, LogStore};
 use crate::raft::types::ReplicaId;
-use crate::storage::lsm::{ClosedEngine, Inspection};
-use crate::wal::Level;
 
 const ENTRIES: usize = 60;
 

@@ -10,20 +10,20 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use kvstore_core::command::{EntryRules, decode_proposal, encode_proposal_with};
+use kvstore_storage::engine::{self, EntryRef, Reader, Scan};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::closed::batch_of;
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::*;
-use crate::command::{EntryRules, decode_proposal, encode_proposal_with};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 use crate::state_machine::indexes::audit::IndexAudit;
 use crate::state_machine::key_history::tests::assert_consistent;
 use crate::state_machine::quotas::testing::audit;
 use crate::state_machine::speculation::speculate;
-use crate::storage::{self, EntryRef, Reader, Scan};
 
 /// A workload with few keys and short TTLs, so that commands often affect each other.
 const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4, is_etcd: false };
@@ -272,12 +272,12 @@ impl Log {
 struct PartialReader<'a>(&'a dyn Reader, Mutex<StdRng>);
 
 impl Reader for PartialReader<'_> {
-    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> storage::Result<bool> {
+    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> engine::Result<bool> {
         let is_hidden = self.1.lock().random_ratio(1, 3);
         Ok(!is_hidden && self.0.get_with(key, visit)?)
     }
 
-    fn get_many(&self, _: &[&[u8]], _: &mut dyn FnMut(usize, EntryRef<'_>)) -> storage::Result<()> {
+    fn get_many(&self, _: &[&[u8]], _: &mut dyn FnMut(usize, EntryRef<'_>)) -> engine::Result<()> {
         unreachable!("the state machine reads single rows")
     }
 
@@ -285,7 +285,7 @@ impl Reader for PartialReader<'_> {
         &'a self,
         range: KeyRange<'_>,
         direction: Direction,
-    ) -> storage::Result<Box<dyn Scan + 'a>> {
+    ) -> engine::Result<Box<dyn Scan + 'a>> {
         let is_hidden = self.1.lock().random_ratio(1, 3);
         self.0.scan(if is_hidden { KeyRange::new(&[], Some(&[])) } else { range }, direction)
     }

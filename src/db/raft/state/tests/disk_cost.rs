@@ -4,12 +4,12 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use kvstore_core::command::{ChangeLogUpdate, TxnId, TxnStep, encode_proposal_with};
 use rand::RngExt as _;
 
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::determinism::{apply_now, for_seeds};
 use super::*;
-use crate::command::{ChangeLogUpdate, TxnId, TxnStep, encode_proposal_with};
 use crate::raft::queued::disk_bytes;
 use crate::state_machine::apply_entry;
 

@@ -2,7 +2,9 @@
 //! arrive in openraft's response, as they do in an embedding program.
 
 use futures::future::join_all;
-use kvstore_internal_core::command::Outcome;
+use kvstore_core::command::Outcome;
+use kvstore_net::peers::Progress;
+use kvstore_net::peers::transport::{Failure, Lane, Transport};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -10,8 +12,6 @@ use super::super::super::log::{LogOptions, LogStore};
 use super::super::super::network::Network;
 use super::super::super::types::{NodeName, TypeConfig};
 use super::*;
-use crate::peers::Progress;
-use crate::peers::transport::{Failure, Lane, Transport};
 use crate::raft::types::Outcomes;
 
 /// Timeout for every wait.

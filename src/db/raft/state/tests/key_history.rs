@@ -1,15 +1,17 @@
 //! Tests that every kind of change enters the key history, and the commands that maintain it.
 
-use super::super::long_entries::LimitedReader;
-use super::determinism::apply_now;
-use super::updates::{self, LEASE, command, json, key, only, txn};
-use super::*;
-use crate::cluster::history_time::in_epoch;
-use crate::command::{
+use kvstore_core::cluster::history_time::in_epoch;
+use kvstore_core::command::{
     Attribution, AttributionFields, CommitDecision, EntryRules, KeyHistoryCommand, LeaseCommand,
     LeaseRef, LeaseUser, Operation, Predicate, Prepare, Split, Txn, TxnId, TxnStep, TxnStepResult,
     Update, encode_proposal_with,
 };
+use kvstore_core::types::ShardId;
+
+use super::super::long_entries::LimitedReader;
+use super::determinism::apply_now;
+use super::updates::{self, LEASE, command, json, key, only, txn};
+use super::*;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::apply_entry;
 use crate::state_machine::disk_cost::may_rewrite;
@@ -19,7 +21,6 @@ use crate::state_machine::key_history::rows::{
 use crate::state_machine::key_history::tests::{assert_consistent, policy};
 use crate::state_machine::locks::Verdict;
 use crate::state_machine::memory::MemoryPlan;
-use crate::types::ShardId;
 
 /// The wall time of attributed writes, which is far from the shard's clock.
 const WALL: u64 = 5_000;

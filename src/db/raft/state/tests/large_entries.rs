@@ -1,13 +1,14 @@
 //! Tests entries that read or write far more bytes than their own size.
 
-use super::determinism::apply_now;
-use super::*;
-use crate::command::{
+use kvstore_core::command::{
     CommitDecision, Condition, Operation, Predicate, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
     encode_proposal,
 };
-use crate::storage::VALUE_BYTES_MAX;
-use crate::types::ShardId;
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::VALUE_BYTES_MAX;
+
+use super::determinism::apply_now;
+use super::*;
 
 const MIB: usize = 1 << 20;
 
@@ -94,7 +95,7 @@ fn range_delete_stops_at_the_same_key_in_every_grouping() {
 fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let options = LsmOptions { log: false, ..LsmOptions::new(1) };
-    let fs = Arc::new(crate::util::fs::RealFileSystem);
+    let fs = Arc::new(kvstore_storage::util::fs::RealFileSystem);
     let shard =
         Shard::on(Arc::new(LsmEnvironment::open(fs, directory.path(), options).expect("opens")));
     shard.fill(140, MIB);
@@ -106,7 +107,7 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
 
     // The prepare step of the first transaction just fits within the write limit of an entry. Its
     // finish step exceeds the limit, because with a change log it writes the new values twice.
-    shard.apply(&[&[Change::History(crate::command::ChangeLogUpdate::default()).into()]]);
+    shard.apply(&[&[Change::History(kvstore_core::command::ChangeLogUpdate::default()).into()]]);
     let value = Value::Raw(vec![0; MIB].into());
     let store = |number| Operation::Put { key: key(number), value: value.clone(), ttl: None };
     let first = prepare(2, 0..119, (200..208).map(store).collect());

@@ -1,15 +1,18 @@
 //! Tests that the memory for an entry does not grow with the bytes that it writes, and that a
 //! streamed entry is atomic.
 
-use super::determinism::apply_now;
-use super::key_history::{by, enable};
-use super::*;
-use crate::cluster::{IndexCatalog, IndexDefinition};
-use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
-use crate::command::{
+use kvstore_core::cluster::{IndexCatalog, IndexDefinition};
+use kvstore_core::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
+use kvstore_core::command::{
     Condition, EntryRules, IndexCommand, LeaseUser, Predicate, Prepare, QuotaCommand, RecountStep,
     Txn, TxnId, TxnStep, encode_proposal_with,
 };
+use kvstore_core::types::ShardId;
+use kvstore_storage::util::fs::RealFileSystem;
+
+use super::determinism::apply_now;
+use super::key_history::{by, enable};
+use super::*;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::key_history::rows::{
     Timeline, TimelineEntry, read_timeline, timeline_key,
@@ -17,8 +20,6 @@ use crate::state_machine::key_history::rows::{
 use crate::state_machine::memory::may_exceed;
 use crate::state_machine::quotas::testing::catalog;
 use crate::test_allocator::allocations;
-use crate::types::ShardId;
-use crate::util::fs::RealFileSystem;
 
 const MIB: usize = 1 << 20;
 

@@ -25,6 +25,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use futures::FutureExt as _;
+use kvstore_core::command::{Change, Command, Outcome, Proposal, TtlSeconds, encode_proposal};
+use kvstore_core::types::{Key, RequestId, Value};
+use kvstore_storage::engine::lsm::{LsmEnvironment, LsmOptions};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::sled::{SledEnvironment, SledOptions};
+use kvstore_storage::engine::{Direction, KeyRange, Seqno};
+use kvstore_storage::util::fs::sim::SimFileSystem;
+use kvstore_storage::util::fs::{FileSystem as _, read_file, replace_file};
+use kvstore_storage::util::time::Timestamp;
 use openraft::EntryPayload;
 use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 use tempfile::TempDir;
@@ -33,16 +42,7 @@ use tokio::sync::watch;
 use self::model::{History, entry};
 use super::super::types::{Entry, Outcomes, Payload, SnapshotMeta};
 use super::*;
-use crate::command::{Change, Command, Outcome, Proposal, TtlSeconds, encode_proposal};
 use crate::state_machine::StoredRow;
-use crate::storage::lsm::{LsmEnvironment, LsmOptions};
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::sled::{SledEnvironment, SledOptions};
-use crate::storage::{Direction, KeyRange, Seqno};
-use crate::types::{Key, RequestId, Value};
-use crate::util::fs::sim::SimFileSystem;
-use crate::util::fs::{FileSystem as _, read_file, replace_file};
-use crate::util::time::Timestamp;
 
 const GROUP: GroupId = GroupId(3);
 
@@ -102,7 +102,7 @@ fn lsm(
     fs: &SimFileSystem,
     node: u64,
     seed: u64,
-) -> Result<Arc<LsmEnvironment>, crate::storage::Error> {
+) -> Result<Arc<LsmEnvironment>, kvstore_storage::engine::Error> {
     let options = LsmOptions { log: false, threads: 0, ..LsmOptions::tiny(seed) };
     let directory = format!("/node-{node}");
     Ok(Arc::new(LsmEnvironment::open(Arc::new(fs.clone()), directory, options)?))

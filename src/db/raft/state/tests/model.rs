@@ -3,6 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use kvstore_core::command::{
+    self, Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn,
+    TxnOutcome, encode_proposal,
+};
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
@@ -12,10 +16,6 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::super::types::{LeaderId, NodeName, Payload};
 use super::*;
-use crate::command::{
-    self, Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn,
-    TxnOutcome, encode_proposal,
-};
 
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const IDS: [&str; 6] = ["p", "q", "r", "s", "t", "u"];

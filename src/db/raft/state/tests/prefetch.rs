@@ -2,20 +2,21 @@
 
 use std::sync::atomic::AtomicUsize;
 
-use super::determinism::set_rules;
-use super::updates::{LEASE, command, json, merge, only};
-use super::*;
-use crate::cluster::{IndexCatalog, IndexDefinition};
-use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
-use crate::command::{
+use kvstore_core::cluster::{IndexCatalog, IndexDefinition};
+use kvstore_core::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
+use kvstore_core::command::{
     ChangeLogUpdate, EntryRules, IndexCommand, LeaseCommand, LeaseRef, LeaseUser, Operation,
     Prepare, Txn, TxnId, TxnStep, Update, encode_proposal_with,
 };
+use kvstore_core::types::ShardId;
+use kvstore_storage::engine::lsm::TableOptions;
+use kvstore_storage::wal::Background;
+
+use super::determinism::set_rules;
+use super::updates::{LEASE, command, json, merge, only};
+use super::*;
 use crate::raft::encoding::entry_bytes;
 use crate::raft::stalling_disk::Disk;
-use crate::storage::lsm::TableOptions;
-use crate::types::ShardId;
-use crate::wal::Background;
 
 const KEYS: usize = 24;
 

@@ -1,9 +1,10 @@
 //! Tests what counting for quotas costs a replica, and which tenants the replica reports as changed.
 
+use kvstore_core::command::QuotaCommand;
+
 use super::super::long_entries::LimitedReader;
 use super::updates::Shard;
 use super::*;
-use crate::command::QuotaCommand;
 use crate::state_machine::apply_entry;
 use crate::state_machine::quotas::testing::catalog;
 

@@ -40,7 +40,7 @@ impl Base {
     }
 
     async fn try_run(&self, fs: &SimFileSystem, flushed: &mut Option<LogId>) -> io::Result<()> {
-        let failed = |error: crate::storage::Error| to_io(error.into());
+        let failed = |error: kvstore_storage::engine::Error| to_io(error.into());
         let lsm = lsm(fs, 0, self.seed).map_err(failed)?;
         let environment: Arc<dyn Environment> = lsm.clone();
         let log = LogStub::on(fs, "/log")?;

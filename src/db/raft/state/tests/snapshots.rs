@@ -3,10 +3,11 @@
 
 use std::sync::atomic::AtomicBool;
 
+use kvstore_storage::util::fs::FileSystem;
+
 use super::super::hash::view_hash;
 use super::super::rows;
 use super::*;
-use crate::util::fs::FileSystem;
 
 /// A replica with its environment and log.
 struct Replica {

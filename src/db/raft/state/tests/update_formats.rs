@@ -1,11 +1,12 @@
 //! Pins the encoding, the outcome and the stored row of each update and of the field and lease
 //! conditions. Later releases replay these commands, so cases may be added but never changed.
 
+use kvstore_core::command::{LeaseRef, LeaseUser, Operation, Predicate, Txn, Update};
+
 use super::updates::{
     LEASE, Shard, add, command, equals, json, json_patch, key, merge, only, testing, touch, txn,
 };
 use super::*;
-use crate::command::{LeaseRef, LeaseUser, Operation, Predicate, Txn, Update};
 use crate::state_machine::read_changes;
 
 /// Checks the bytes of a transaction, of its outcome, and of the key's row afterwards.

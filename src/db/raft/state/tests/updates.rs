@@ -1,17 +1,17 @@
 //! Tests touches, patches and the other updates in the state machine, both as single-shard
 //! transactions and as write intents.
 
-use kvstore_json::{FieldTest, Patch, Pointer, Test};
-
-use super::determinism::apply_now;
-use super::*;
-use crate::command::{
+use kvstore_core::command::{
     ChangeLogUpdate, CommitDecision, Condition, LeaseCommand, LeaseRef, LeaseUser, Operation,
     OperationError, OperationResult, Predicate, Prepare, Txn, TxnId, TxnOutcome, TxnStep,
     TxnStepResult, Update, encode_proposal,
 };
+use kvstore_core::types::{LeaseId, ShardId};
+use kvstore_json::{FieldTest, Patch, Pointer, Test};
+
+use super::determinism::apply_now;
+use super::*;
 use crate::state_machine::{EventKind, decode_events, read_changes};
-use crate::types::{LeaseId, ShardId};
 
 const MIB: usize = 1 << 20;
 pub(super) const LEASE: LeaseId = LeaseId::new(9).expect("not 0");

@@ -4,7 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, sync_channel};
 
+use kvstore_core::command::{
+    EntryRules, Operation, Predicate, Prepare, Txn, TxnId, TxnStep, Update, decode_proposal,
+    encode_proposal_with,
+};
+use kvstore_core::types::ShardId;
 use kvstore_json::Patch;
+use kvstore_storage::engine::{self, EntryRef, Reader, Scan};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -14,16 +20,10 @@ use super::determinism::apply_now;
 use super::updates::{self, LEASE, Shard, command, equals, json, key, testing, txn};
 use super::*;
 use crate::budget::testing::{expensive_document, field_test, nested, seeds};
-use crate::command::{
-    EntryRules, Operation, Predicate, Prepare, Txn, TxnId, TxnStep, Update, decode_proposal,
-    encode_proposal_with,
-};
 use crate::state_machine::apply_entry;
 use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::work::CHARGED;
-use crate::storage::{self, EntryRef, Reader, Scan};
 use crate::test_allocator::allocations;
-use crate::types::ShardId;
 
 const MIB: usize = 1 << 20;
 const NOW: Timestamp = Timestamp::from_millis(NOON);
@@ -233,7 +233,7 @@ struct WaitingReader {
 }
 
 impl Reader for WaitingReader {
-    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> storage::Result<bool> {
+    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> engine::Result<bool> {
         if self.reads.fetch_add(1, Ordering::Relaxed) == 1 {
             let heartbeat = self.heartbeat.lock().recv_timeout(Duration::from_mins(1));
             heartbeat.expect("the entry must not block the runtime");
@@ -245,7 +245,7 @@ impl Reader for WaitingReader {
         &self,
         keys: &[&[u8]],
         visit: &mut dyn FnMut(usize, EntryRef<'_>),
-    ) -> storage::Result<()> {
+    ) -> engine::Result<()> {
         self.engine.get_many(keys, visit)
     }
 
@@ -253,7 +253,7 @@ impl Reader for WaitingReader {
         &'a self,
         range: KeyRange<'_>,
         direction: Direction,
-    ) -> storage::Result<Box<dyn Scan + 'a>> {
+    ) -> engine::Result<Box<dyn Scan + 'a>> {
         self.engine.scan(range, direction)
     }
 

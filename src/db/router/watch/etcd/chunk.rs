@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use kvstore_core::command::etcd::Revision;
 use smallvec::SmallVec;
 
 use super::super::MESSAGE_BYTES;
 use super::super::feed::ChangeList;
 use super::super::filter::Filter;
-use crate::command::etcd::Revision;
 use crate::state_machine::etcd::EtcdEvent;
 
 /// With more watches than this, sorting the events by key is cheaper than a scan for each watch.

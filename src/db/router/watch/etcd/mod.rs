@@ -22,6 +22,8 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
+use kvstore_core::command::etcd::{KeySpan, Revision};
+use kvstore_core::error::{Error, Reason, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -35,8 +37,6 @@ use super::feed::{ChangeList, Feed};
 use super::index::Registration;
 use super::{Filter, MEMORY_WITHIN, MESSAGE_BYTES, Position};
 use crate::budget::Charge;
-use crate::command::etcd::{KeySpan, Revision};
-use crate::error::{Error, Reason, Result};
 use crate::router::{RevisionBounds, Router};
 
 /// The first revision that can have events. Revision 1 is the empty store.

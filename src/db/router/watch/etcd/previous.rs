@@ -8,6 +8,9 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures::FutureExt as _;
+use kvstore_core::command::etcd::{EtcdError, EtcdResponse, Record, Revision};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Key;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -15,12 +18,9 @@ use super::super::{MEMORY_WITHIN, READ_WITHIN};
 use super::reads::{OldChanges, RETRY_PAUSE, is_transient};
 use super::{EventBatch, NotifiedWatches, WatchId, WatchSet, WatchSetUpdate};
 use crate::budget::Charge;
-use crate::command::etcd::{EtcdError, EtcdResponse, Record, Revision};
-use crate::error::{Error, Reason, Result};
 use crate::router::typed_read::Read;
 use crate::router::{EtcdFailure, Freshness, Router};
 use crate::test_mode::is_unit_test;
-use crate::types::Key;
 
 /// A running load for the watch `id`.
 pub(super) struct PreviousLoad {

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::FutureExt as _;
+use kvstore_core::command::etcd::Revision;
 
 use super::{Watch, WatchSet, WatchSetUpdate};
-use crate::command::etcd::Revision;
 use crate::injected_bugs::{self, Bug};
 
 /// Maximum number of unanswered progress requests. Further requests are dropped, as etcd drops all

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use kvstore_core::command::etcd::Revision;
+use kvstore_core::error::{Error, Kind, Result};
 use tokio::time::{Instant, sleep};
 
 use super::super::READ_WITHIN;
 use super::super::feed::ChangeList;
-use crate::command::etcd::Revision;
-use crate::error::{Error, Kind, Result};
 use crate::router::{EtcdFailure, EtcdResult, Freshness, RevisionBounds, Router};
 
 /// The pause before a failed catch-up read is retried.

@@ -4,16 +4,15 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use rand::RngExt as _;
-use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
-
-use crate::command::etcd::{
+use kvstore_core::command::etcd::{
     Comparison, EtcdCommand, EtcdOperation, EtcdPut, EtcdTxn, KeySpan, Operand, PutLease,
     RangeQuery, Revision, SortTarget, native_key,
 };
-use crate::command::{LeaseUser, TtlSeconds};
-use crate::types::{Key, LeaseId, Value};
+use kvstore_core::command::{LeaseUser, TtlSeconds};
+use kvstore_core::types::{Key, LeaseId, Value};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 
 const KEYS: [&[u8]; 9] =
     [b"\0", b"001", b"002", b"a", b"a\0", b"a\0\0", b"a\x01", b"a\xff", b"\xff"];

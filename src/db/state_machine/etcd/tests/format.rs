@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
+use kvstore_core::command::encode_proposal_with;
+
 use super::*;
-use crate::command::encode_proposal_with;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures");
 

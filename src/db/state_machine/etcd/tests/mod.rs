@@ -10,26 +10,26 @@ mod work;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::command::etcd::{
+    Comparison, EtcdOperation, EtcdPut, EtcdRead, KeySpan, Operand, PutLease, RangeQuery,
+    RangeResult,
+};
+use kvstore_core::command::{
+    ChangeLogUpdate, Command, CopiedRow, EntryRules, LeaseCommand, Split, TtlSeconds,
+    decode_outcomes, decode_proposal, encode_outcomes, encode_proposal_with,
+};
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
+use kvstore_storage::util::coding::Cursor;
+use kvstore_storage::util::time::Timestamp;
 
 pub(crate) use self::commands::EtcdGenerator;
 use super::index::{INDEX, INDEX_END};
 use super::*;
-use crate::command::etcd::{
-    Comparison, EtcdOperation, EtcdPut, EtcdRead, KeySpan, Operand, PutLease, RangeQuery,
-    RangeResult,
-};
-use crate::command::{
-    ChangeLogUpdate, Command, CopiedRow, EntryRules, LeaseCommand, Split, TtlSeconds,
-    decode_outcomes, decode_proposal, encode_outcomes, encode_proposal_with,
-};
 use crate::state_machine::record::{document_key, revised_row};
 use crate::state_machine::{
     ChangeLogBounds, EntryLimit, EventKind, ShardHeader, apply_entry, decode_events, read_changes,
 };
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
-use crate::util::coding::Cursor;
-use crate::util::time::Timestamp;
 
 /// A shard in etcd mode. Commands, reads and outcomes pass through their encodings.
 struct Store {

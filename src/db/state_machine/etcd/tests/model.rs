@@ -4,11 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvstore_core::command::etcd::{
+    Comparison, EtcdOperationResult, RangeResult, SortTarget, TxnResult,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::command::etcd::{Comparison, EtcdOperationResult, RangeResult, SortTarget, TxnResult};
 
 type State = BTreeMap<Key, Record>;
 

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
+use kvstore_core::command::encode_proposal_with;
 use kvstore_json::SORT_KEY_OVERFLOW;
 use serde_json::json;
 
 use super::*;
-use crate::command::encode_proposal_with;
 
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/indexes-2.txt");
 
@@ -24,7 +24,7 @@ impl Shard {
 
     /// Applies `change`, and returns the numbers of entries that it puts and deletes.
     fn changed_entries(&self, change: Change) -> (usize, usize) {
-        use crate::storage::Operation::{Delete, Put};
+        use kvstore_storage::engine::Operation::{Delete, Put};
 
         let batch = self.write_entry(&[change.into()]).batch;
         let puts = batch
@@ -209,7 +209,7 @@ fn plain_writes_that_were_batched_before_an_index_existed_are_not_deferred() {
     let puts: Vec<_> = (0..900).map(|number| put(&long_key(number), "[0,1,2,3]").into()).collect();
 
     let effect = shard.write_entry(&puts);
-    assert!(effect.batch.size_bytes() > crate::storage::BATCH_BYTES_MAX);
+    assert!(effect.batch.size_bytes() > kvstore_storage::engine::BATCH_BYTES_MAX);
     assert!(effect.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Put { .. })));
 }
 

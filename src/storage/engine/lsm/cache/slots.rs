@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::BlockCache;
 use super::queues::{Owner, Queue};
-use crate::storage::Result;
+use crate::engine::Result;
 use crate::util::blocking::{is_disk_forbidden, may_block};
 use crate::util::caching::fills_cache;
 

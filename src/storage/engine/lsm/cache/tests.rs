@@ -1,13 +1,12 @@
 //! Tests the cache's guarantees: it stays within its budget, concurrent misses share one read, and
 //! scans do not evict hot blocks.
 
-use std::sync::Arc;
-use std::sync::Barrier;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 use std::thread;
 
 use super::{BlockCache, Priority, Slots};
-use crate::storage::Error;
+use crate::engine::Error;
 
 const BLOCK_BYTES: usize = 1000;
 /// The cache capacity that a block of `BLOCK_BYTES` consumes, including overhead.

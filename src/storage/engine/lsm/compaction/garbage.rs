@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::storage::lsm::files::{FileNumber, TableFile};
-use crate::storage::lsm::key::{InternalEntry, KeyHash, SEQNO_MAX};
-use crate::storage::lsm::level::{Level, Span};
-use crate::storage::lsm::table::{Access, Table, TableCursor};
-use crate::storage::lsm::version::Version;
-use crate::storage::{KeyRange, Result};
+use crate::engine::lsm::files::{FileNumber, TableFile};
+use crate::engine::lsm::key::{InternalEntry, KeyHash, SEQNO_MAX};
+use crate::engine::lsm::level::{Level, Span};
+use crate::engine::lsm::table::{Access, Table, TableCursor};
+use crate::engine::lsm::version::Version;
+use crate::engine::{KeyRange, Result};
 
 /// The number of samples per table. The standard error is at most 1/16 of the table's size.
 const SAMPLES: u64 = 64;

@@ -20,7 +20,7 @@ pub(crate) mod rules;
 
 use super::table::Fragment;
 use super::version::Version;
-use crate::storage::Result;
+use crate::engine::Result;
 
 /// Returns all range deletions of a version, as sorted runs of fragments: one run per level 0
 /// table, and one per deeper level. Opens the tables that contain range deletions.

@@ -22,8 +22,8 @@
 //! Views created later see the present, so the read points only need to be collected once per
 //! compaction.
 
-use crate::storage::Seqno;
-use crate::storage::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
+use crate::engine::Seqno;
+use crate::engine::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
 use crate::util::time::Timestamp;
 
 /// A reader's snapshot: the newest seqno it sees, and the time it uses to check expiry.
@@ -55,7 +55,7 @@ impl Stripe {
 impl Readers {
     /// Collects the snapshots to preserve: those in `views`, in any order, and the latest state.
     /// `clock` is the time used for TTL checks of the latest state. It must be the time of the last
-    /// flushed write, see [`FlushPoint::clock`](crate::storage::lsm::version::FlushPoint). An older
+    /// flushed write, see [`FlushPoint::clock`](crate::engine::lsm::version::FlushPoint). An older
     /// snapshot never checks TTLs at a later time than a newer snapshot.
     pub(crate) fn new(views: &[ReadPoint], clock: Timestamp) -> Self {
         // Cap the time used for TTL checks at the time of the last flushed write. A later time

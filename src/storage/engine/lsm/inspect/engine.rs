@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use super::Salvage;
-use crate::storage::lsm::environment::get_many;
-use crate::storage::lsm::key::{InternalEntry, Kind};
-use crate::storage::lsm::memtable::{Memtable, ReadPoint};
-use crate::storage::lsm::read;
-use crate::storage::lsm::scan::{TreeScan, merge_of};
-use crate::storage::lsm::status::{self, Totals};
-use crate::storage::lsm::tree::Tree;
-use crate::storage::lsm::version::Version;
-use crate::storage::{
+use crate::engine::lsm::environment::get_many;
+use crate::engine::lsm::key::{InternalEntry, Kind};
+use crate::engine::lsm::memtable::{Memtable, ReadPoint};
+use crate::engine::lsm::read;
+use crate::engine::lsm::scan::{TreeScan, merge_of};
+use crate::engine::lsm::status::{self, Totals};
+use crate::engine::lsm::tree::Tree;
+use crate::engine::lsm::version::Version;
+use crate::engine::{
     Direction, EntryRef, Error, KeyRange, RangeSize, Reader, Result, Scan, Seqno, WriteBatch,
 };
 use crate::util::time::Timestamp;
@@ -88,7 +88,7 @@ pub struct RawEntry<'a> {
 
 impl ClosedEngine {
     /// Creates an engine with the tables of `version`.
-    pub(in crate::storage::lsm) fn new(name: String, version: Version) -> Self {
+    pub(in crate::engine::lsm) fn new(name: String, version: Version) -> Self {
         let flushed = version.flushed();
         let moment = ReadPoint { seqno: flushed.seqno, clock: flushed.clock };
         let active = Arc::new(Memtable::new(moment, MEMTABLE_BYTES));

@@ -9,14 +9,14 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use super::RawEntry;
-use crate::storage::lsm::files::TableFile;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind};
-use crate::storage::lsm::memtable::{Memtable, MemtableCursor, ReadPoint};
-use crate::storage::lsm::read::is_visible;
-use crate::storage::lsm::table::block::DataBlock;
-use crate::storage::lsm::table::{RangeDeletions, TableSalvage};
-use crate::storage::lsm::tree::Tree;
-use crate::storage::{EntryRef, Error, KeyRange, Seqno};
+use crate::engine::lsm::files::TableFile;
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Kind};
+use crate::engine::lsm::memtable::{Memtable, MemtableCursor, ReadPoint};
+use crate::engine::lsm::read::is_visible;
+use crate::engine::lsm::table::block::DataBlock;
+use crate::engine::lsm::table::{RangeDeletions, TableSalvage};
+use crate::engine::lsm::tree::Tree;
+use crate::engine::{EntryRef, Error, KeyRange, Seqno};
 use crate::util::time::Timestamp;
 
 /// A range of keys in which one table is unreadable. Other tables may have entries in the range.

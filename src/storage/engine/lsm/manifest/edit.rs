@@ -8,10 +8,10 @@
 //! | 2, removed table | level, number: a varint each |
 //! | 3, added table | level, number: a varint each; uid: 8 bytes; size: a varint; varint length, then the properties as in the table |
 
-use crate::storage::Seqno;
-use crate::storage::lsm::files::FileNumber;
-use crate::storage::lsm::table::{Properties, TableMetadata, TableUid};
-use crate::storage::lsm::version::{AddedTable, FlushPoint, VersionEdit};
+use crate::engine::Seqno;
+use crate::engine::lsm::files::FileNumber;
+use crate::engine::lsm::table::{Properties, TableMetadata, TableUid};
+use crate::engine::lsm::version::{AddedTable, FlushPoint, VersionEdit};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 use crate::wal::Position;
@@ -21,7 +21,7 @@ const REMOVED: u8 = 2;
 const ADDED: u8 = 3;
 
 /// Appends the edit to `out`.
-pub(in crate::storage::lsm) fn encode(edit: &VersionEdit, out: &mut Vec<u8>) {
+pub(in crate::engine::lsm) fn encode(edit: &VersionEdit, out: &mut Vec<u8>) {
     if let Some(FlushPoint { seqno, clock, log }) = edit.flushed {
         out.push(FLUSHED);
         put_varint(out, seqno.0);
@@ -47,7 +47,7 @@ pub(in crate::storage::lsm) fn encode(edit: &VersionEdit, out: &mut Vec<u8>) {
 }
 
 /// Decodes an edit, or returns a description of the corruption.
-pub(in crate::storage::lsm) fn decode(body: &[u8]) -> Result<VersionEdit, String> {
+pub(in crate::engine::lsm) fn decode(body: &[u8]) -> Result<VersionEdit, String> {
     let mut edit = VersionEdit::default();
     let mut cursor = Cursor::new(body);
     while let Some(kind) = cursor.u8() {

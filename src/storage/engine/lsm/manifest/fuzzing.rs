@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::record::{HEADER_BYTES, Header, encode_header, seal};
 use super::{CURRENT, Manifest, current_text, edit};
-use crate::storage::Error;
-use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::files::{FileNumber, TableDirectory};
-use crate::storage::lsm::open_files::OpenFiles;
-use crate::storage::lsm::version::{Version, VersionEdit};
+use crate::engine::Error;
+use crate::engine::lsm::cache::BlockCache;
+use crate::engine::lsm::files::{FileNumber, TableDirectory};
+use crate::engine::lsm::open_files::OpenFiles;
+use crate::engine::lsm::version::{Version, VersionEdit};
 use crate::util::fs::FileSystem as _;
 use crate::util::fs::sim::SimFileSystem;
 

@@ -57,7 +57,7 @@ pub(super) use self::recovery::find;
 use super::files::{FileNumber, TableDirectory};
 use super::shared::{classify_resource_error, is_safe_to_retry};
 use super::version::{Version, VersionEdit};
-use crate::storage::{Error, Result};
+use crate::engine::{Error, Result};
 use crate::util::fs::{File, Operation, is_disk_full, replace_file};
 
 /// Name of the file that names the manifest in use.

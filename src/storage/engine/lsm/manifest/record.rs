@@ -36,7 +36,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::storage::lsm::files::FileNumber;
+use crate::engine::lsm::files::FileNumber;
 use crate::util::coding::Cursor;
 
 /// Size of the file header.

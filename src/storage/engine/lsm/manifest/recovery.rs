@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::record::{Records, parse};
 use super::{CURRENT, CurrentFile, Manifest, current_text, edit};
-use crate::storage::lsm::files::{FileNumber, TableDirectory};
-use crate::storage::lsm::table::TableMetadata;
-use crate::storage::lsm::version::{AddedTable, FlushPoint, Version, VersionEdit};
-use crate::storage::{Error, Result};
+use crate::engine::lsm::files::{FileNumber, TableDirectory};
+use crate::engine::lsm::table::TableMetadata;
+use crate::engine::lsm::version::{AddedTable, FlushPoint, Version, VersionEdit};
+use crate::engine::{Error, Result};
 use crate::util::fs::{Operation, read_file, write_again};
 
 /// Maximum size of a manifest file. A larger file is rejected without being read.

@@ -12,9 +12,8 @@ use super::Memtable;
 use super::arena::ArenaOffset;
 use super::list::Run;
 use super::node::EntryNode;
-
-use crate::storage::lsm::key::{InternalEntry, Ordinal};
-use crate::storage::{Direction, KeyRange, Seqno};
+use crate::engine::lsm::key::{InternalEntry, Ordinal};
+use crate::engine::{Direction, KeyRange, Seqno};
 
 /// A cursor prefetches few rows at first, because many scans are short, and doubles the number
 /// each time.
@@ -24,7 +23,7 @@ const PREFETCH_ROWS_MAX: usize = 32;
 /// Iterates over a key range of a memtable in either direction. `T` is `Arc<Memtable>` or a
 /// reference.
 #[derive(Debug)]
-pub(in crate::storage::lsm) struct MemtableCursor<T> {
+pub(in crate::engine::lsm) struct MemtableCursor<T> {
     memtable: T,
     lower: Vec<u8>,
     upper: Option<Vec<u8>>,
@@ -44,7 +43,7 @@ pub(in crate::storage::lsm) struct MemtableCursor<T> {
 
 impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     /// Creates an unpositioned cursor over all entries whose keys are in `range`.
-    pub(in crate::storage::lsm) fn new(memtable: T, range: KeyRange<'_>) -> Self {
+    pub(in crate::engine::lsm) fn new(memtable: T, range: KeyRange<'_>) -> Self {
         let upper = range.end.map(|end| end.max(range.start).to_vec());
         let lower = range.start.to_vec();
         Self {
@@ -63,31 +62,31 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
 
     /// Restricts the cursor to the newest version of each key visible at `at`. `None` yields all
     /// entries.
-    pub(in crate::storage::lsm) fn visible_at(self, at: Option<Seqno>) -> Self {
+    pub(in crate::engine::lsm) fn visible_at(self, at: Option<Seqno>) -> Self {
         Self { at, ..self }
     }
 
     /// Returns the current entry.
     #[inline]
-    pub(in crate::storage::lsm) fn entry(&self) -> Option<InternalEntry<'_>> {
+    pub(in crate::engine::lsm) fn entry(&self) -> Option<InternalEntry<'_>> {
         self.place.map(|place| self.node(place).entry())
     }
 
     /// Returns the user key of the current entry.
     #[inline]
-    pub(in crate::storage::lsm) fn key(&self) -> Option<&[u8]> {
+    pub(in crate::engine::lsm) fn key(&self) -> Option<&[u8]> {
         self.place.map(|place| self.node(place).key())
     }
 
     /// Returns the user key and ordinal of the current entry.
     #[inline]
-    pub(in crate::storage::lsm) fn internal_key(&self) -> Option<(&[u8], Ordinal)> {
+    pub(in crate::engine::lsm) fn internal_key(&self) -> Option<(&[u8], Ordinal)> {
         let node = self.node(self.place?);
         Some((node.key(), node.ordinal()))
     }
 
     /// Moves to the first entry within bounds.
-    pub(in crate::storage::lsm) fn seek_to_first(&mut self) -> bool {
+    pub(in crate::engine::lsm) fn seek_to_first(&mut self) -> bool {
         self.memtable.list.seek(&mut self.run, &self.lower);
         self.enter_run();
         self.place = self.first_from(self.within.start);
@@ -95,7 +94,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     }
 
     /// Moves to the last entry within bounds.
-    pub(in crate::storage::lsm) fn seek_to_last(&mut self) -> bool {
+    pub(in crate::engine::lsm) fn seek_to_last(&mut self) -> bool {
         match &self.upper {
             Some(upper) => self.memtable.list.seek(&mut self.run, upper),
             None => self.memtable.list.seek_last_run(&mut self.run),
@@ -107,7 +106,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
 
     /// Moves to the next entry.
     #[inline]
-    pub(in crate::storage::lsm) fn next(&mut self) -> bool {
+    pub(in crate::engine::lsm) fn next(&mut self) -> bool {
         let Some(place) = self.place else { return false };
         let older = match self.at {
             Some(_) => None,
@@ -118,7 +117,7 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     }
 
     /// Moves to the previous entry.
-    pub(in crate::storage::lsm) fn prev(&mut self) -> bool {
+    pub(in crate::engine::lsm) fn prev(&mut self) -> bool {
         let Some(place) = self.place else { return false };
         let newer = match self.at {
             Some(_) => None,

@@ -11,21 +11,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 
-use crate::storage::Seqno;
-use crate::storage::lsm::table::RangeDeletions;
+use crate::engine::Seqno;
+use crate::engine::lsm::table::RangeDeletions;
 
 /// A range deletion: start key, end key and seqno.
-pub(in crate::storage::lsm) type Deletion = (Vec<u8>, Vec<u8>, Seqno);
+pub(in crate::engine::lsm) type Deletion = (Vec<u8>, Vec<u8>, Seqno);
 
 /// A group of range deletions and their non-overlapping fragments.
 #[derive(Debug)]
-pub(in crate::storage::lsm) struct Run {
-    pub(in crate::storage::lsm) deletions: Vec<Deletion>,
-    pub(in crate::storage::lsm) fragments: RangeDeletions,
+pub(in crate::engine::lsm) struct Run {
+    pub(in crate::engine::lsm) deletions: Vec<Deletion>,
+    pub(in crate::engine::lsm) fragments: RangeDeletions,
 }
 
 /// An immutable snapshot of a memtable's range deletions, grouped into sorted runs.
-pub(in crate::storage::lsm) type Runs = Arc<Vec<Arc<Run>>>;
+pub(in crate::engine::lsm) type Runs = Arc<Vec<Arc<Run>>>;
 
 /// The range deletions of one memtable, as a copy-on-write list of runs.
 #[derive(Debug)]

@@ -10,8 +10,8 @@
 //! * Reserved keys form several **families** with long prefixes, such as the entries of one index.
 //!   Seven bits number the family or the gap between two families, and 56 bits come from the key.
 
-use crate::storage::RESERVED_PREFIX;
-use crate::storage::lsm::key::common_prefix;
+use crate::engine::RESERVED_PREFIX;
+use crate::engine::lsm::key::common_prefix;
 
 /// Minimum number of sampled ordinary keys needed to estimate their common prefix.
 const KEYS_MIN: usize = 8;

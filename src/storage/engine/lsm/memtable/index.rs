@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use super::arena::ArenaOffset;
 use super::prefetch::prefetch;
-use crate::storage::lsm::key::KeyHash;
+use crate::engine::lsm::key::KeyHash;
 use crate::util::interleave;
 
 /// Initial number of slots in the hash table. Small in tests, to exercise growth.

@@ -45,10 +45,9 @@
 )]
 
 use std::cmp::Ordering;
-use std::fmt;
 use std::ops::Range;
-use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, AtomicUsize, Ordering as Memory};
+use std::{fmt, ptr};
 
 use parking_lot::Mutex;
 
@@ -57,8 +56,8 @@ use super::heads::Heads;
 use super::index::{Index, IndexLookup};
 use super::leaf::{ENTRIES_MAX, Entry, Slots, Target};
 use super::node::EntryNode;
-use crate::storage::lsm::key::{InternalEntry, KeyHash};
-use crate::storage::{KeyRange, RESERVED_PREFIX};
+use crate::engine::lsm::key::{InternalEntry, KeyHash};
+use crate::engine::{KeyRange, RESERVED_PREFIX};
 use crate::util::interleave;
 
 /// Number of skiplist levels. Each level has a quarter of the leaves of the level below, so this is

@@ -34,7 +34,7 @@ use self::heads::Heads;
 use self::list::{InsertResult, List, PREFETCH_KEYS};
 pub(super) use super::compaction::rules::ReadPoint;
 use super::key::{InternalEntry, KeyHash, Kind};
-use crate::storage::{KeyRange, Operation, RESERVED_PREFIX, RangeSize, Seqno, WriteBatch};
+use crate::engine::{KeyRange, Operation, RESERVED_PREFIX, RangeSize, Seqno, WriteBatch};
 use crate::util::interleave;
 use crate::util::time::Timestamp;
 

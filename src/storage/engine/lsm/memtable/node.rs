@@ -26,8 +26,8 @@ use std::{fmt, ptr, slice};
 
 use super::arena::{Arena, ArenaOffset};
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
-use crate::storage::Seqno;
-use crate::storage::lsm::key::{InternalEntry, Kind, Ordinal};
+use crate::engine::Seqno;
+use crate::engine::lsm::key::{InternalEntry, Kind, Ordinal};
 use crate::util::time::Timestamp;
 
 #[repr(C)]

@@ -2,8 +2,8 @@
 //! of leaves in the range, and a few of those leaves give the size of a leaf.
 
 use super::list::{List, Run};
-use crate::storage::range_size::sample;
-use crate::storage::{KeyRange, RangeSize};
+use crate::engine::range_size::sample;
+use crate::engine::{KeyRange, RangeSize};
 
 /// The number of leaves to read. The size of a range with no more leaves is exact.
 const SAMPLE_LEAVES: usize = 16;

@@ -10,8 +10,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::storage::KeyRange;
-use crate::storage::lsm::key::SEQNO_MAX;
+use crate::engine::KeyRange;
+use crate::engine::lsm::key::SEQNO_MAX;
 
 /// The size at which a test memtable counts as full. Some tests stay below it, and others exceed
 /// it.
@@ -109,7 +109,7 @@ fn expiries_and_memory_usage_are_tracked() {
 #[test]
 fn maximum_size_keys_are_accepted() {
     let memtable = empty();
-    let key = vec![0xff; crate::storage::KEY_BYTES_MAX];
+    let key = vec![0xff; crate::engine::KEY_BYTES_MAX];
     memtable.apply(Seqno(1), &put(&key, b"v"));
     assert_eq!(value(&memtable, &key, 1).as_deref(), Some(&b"v"[..]));
 }

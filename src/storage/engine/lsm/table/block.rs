@@ -32,7 +32,7 @@
 use std::cmp::Ordering;
 
 use super::format::TableCorruption;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, Ordinal};
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Kind, Ordinal};
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
 
@@ -431,7 +431,7 @@ mod tests {
 
     use super::super::block_builder::BlockBuilder;
     use super::*;
-    use crate::storage::Seqno;
+    use crate::engine::Seqno;
 
     fn build(entries: &[InternalEntry<'_>], bundle: usize, fingerprints: bool) -> Vec<u8> {
         let mut builder = BlockBuilder::new(bundle, fingerprints);

@@ -8,7 +8,7 @@ use std::cmp::{max, min};
 
 use super::block::{EXPIRY_BYTES, MASK_FINGERPRINTS, TRAILER_BYTES, fingerprint};
 use super::format::{HUGE_BLOCK_BYTES, SEAL_BYTES};
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, common_prefix};
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Kind, common_prefix};
 
 /// Largest offset that is stored in two bytes.
 const NARROW_MAX: usize = u16::MAX as usize;

@@ -18,9 +18,9 @@ use super::format::{FOOTER_BYTES, Footer, SEAL_BYTES, Sealer, TableUid, seal_raw
 use super::index::{IndexBuilder, shortest_separator};
 use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, Ordinal, SEQNO_MAX};
-use crate::storage::lsm::options::TableOptions;
-use crate::storage::{Error, KEY_BYTES_MAX, Result, Seqno, VALUE_BYTES_MAX};
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Kind, Ordinal, SEQNO_MAX};
+use crate::engine::lsm::options::TableOptions;
+use crate::engine::{Error, KEY_BYTES_MAX, Result, Seqno, VALUE_BYTES_MAX};
 use crate::util::fs::{File, FileSystem, Operation, is_disk_full};
 
 /// Number of bytes to buffer before writing to the file.

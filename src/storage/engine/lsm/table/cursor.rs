@@ -20,9 +20,9 @@ use super::format::HUGE_BLOCK_BYTES;
 use super::index::{BlockHandle, IndexBlock};
 use super::reader::{Index, Table};
 use super::source::{Access, Readahead};
-use crate::storage::lsm::cache::CachedBlock;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
-use crate::storage::{KeyRange, Result, Seqno};
+use crate::engine::lsm::cache::CachedBlock;
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Ordinal};
+use crate::engine::{KeyRange, Result, Seqno};
 
 /// Iterates over a key range of a table in either direction. `T` is `Arc<Table>`, or a reference if
 /// the table outlives the cursor.

@@ -17,7 +17,7 @@
 //! The line and probe counts are stored in the table's properties.
 
 use super::format::TableCorruption;
-use crate::storage::lsm::key::KeyHash;
+use crate::engine::lsm::key::KeyHash;
 
 /// Size of a Bloom filter line, which matches a CPU cache line.
 const LINE_BYTES: usize = 64;

@@ -36,8 +36,8 @@ use std::cell::RefCell;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::storage::lsm::options::Compression;
-use crate::storage::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::engine::lsm::options::Compression;
+use crate::engine::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::util::coding::Cursor;
 
 /// Last eight bytes of a table.

@@ -15,10 +15,10 @@ use super::index::{BlockHandle, IndexBlock, IndexBuilder};
 use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
 use super::{Access, Table};
-use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal, SEQNO_MAX};
-use crate::storage::lsm::options::Compression;
-use crate::storage::{Error, KeyRange};
+use crate::engine::lsm::cache::BlockCache;
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Ordinal, SEQNO_MAX};
+use crate::engine::lsm::options::Compression;
+use crate::engine::{Error, KeyRange};
 use crate::util::fs::FileSystem as _;
 use crate::util::fs::sim::SimFileSystem;
 

@@ -21,7 +21,7 @@
 //! when heads are equal.
 //!
 //! An index larger than
-//! [`TableOptions::index_bytes_max`](crate::storage::lsm::options::TableOptions) is partitioned
+//! [`TableOptions::index_bytes_max`](crate::engine::lsm::options::TableOptions) is partitioned
 //! into **pieces**, as in RocksDB's partitioned index. A top-level index in the same format points
 //! to the pieces, using the separator of each piece's first block.
 
@@ -29,7 +29,7 @@ use std::cmp::{Ordering, min};
 use std::ops::Range;
 
 use super::format::{PAYLOAD_BYTES_MAX, SEAL_BYTES, TableCorruption};
-use crate::storage::lsm::key::{Ordinal, common_prefix};
+use crate::engine::lsm::key::{Ordinal, common_prefix};
 use crate::util::coding::Cursor;
 
 const TRAILER_BYTES: usize = 24;
@@ -404,7 +404,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::storage::Seqno;
+    use crate::engine::Seqno;
 
     const BLOCK_BYTES: u32 = 100;
 

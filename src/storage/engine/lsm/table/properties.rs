@@ -10,8 +10,8 @@
 use super::filter::FilterShape;
 use super::format::TableCorruption;
 use super::range_deletions::RangeDeletions;
-use crate::storage::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
-use crate::storage::{RESERVED_PREFIX, Seqno};
+use crate::engine::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
+use crate::engine::{RESERVED_PREFIX, Seqno};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 
 use super::format::TableCorruption;
-use crate::storage::lsm::key::SEQNO_MAX;
-use crate::storage::{KeyRange, Seqno};
+use crate::engine::lsm::key::SEQNO_MAX;
+use crate::engine::{KeyRange, Seqno};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Minimum size of an encoded fragment. Limits how much memory a corrupt count can allocate.

@@ -20,9 +20,9 @@ use super::lookups::Lookups;
 use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
 use super::source::{Access, Source, Tail};
-use crate::storage::lsm::cache::{BlockCache, CachedBlock, PinnedCharge, Priority, Slots};
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
-use crate::storage::{Error, KeyRange, Result, Seqno};
+use crate::engine::lsm::cache::{BlockCache, CachedBlock, PinnedCharge, Priority, Slots};
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Ordinal};
+use crate::engine::{Error, KeyRange, Result, Seqno};
 use crate::util::fs::{File, FileSystem, Operation};
 
 /// Maximum size of the properties block.

@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::block::DataBlock;
 use super::format::{KIND_ZSTD, PAYLOAD_BYTES_MAX, SEAL_BYTES, TableUid, seed, unseal};
 use super::range_deletions::RangeDeletions;
-use crate::storage::lsm::files::TableFile;
-use crate::storage::{Error, Result};
+use crate::engine::lsm::files::TableFile;
+use crate::engine::{Error, Result};
 use crate::util::fs::{File, Operation};
 
 /// The first read of a search for the end of a block. Each further read doubles the window.

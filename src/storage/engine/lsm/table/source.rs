@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::block::DataBlock;
 use super::format::{FOOTER_BYTES, Footer, TableCorruption, unseal, unseal_slice};
 use super::index::BlockHandle;
-use crate::storage::{Error, Result};
+use crate::engine::{Error, Result};
 use crate::util::fs::{File, Operation};
 
 /// Number of bytes prefetched from the end of a file on open. This one read covers the footer, the

@@ -11,8 +11,8 @@ use super::properties::Properties;
 use super::range_deletions::RangeDeletions;
 use super::reader::{Index, Table};
 use super::source::{Access, Readahead};
-use crate::storage::Result;
-use crate::storage::lsm::key::{KeyHash, Ordinal};
+use crate::engine::Result;
+use crate::engine::lsm::key::{KeyHash, Ordinal};
 
 impl Table {
     /// Reads the whole table and checks its checksums and invariants. Returns the first corruption

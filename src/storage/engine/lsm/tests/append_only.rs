@@ -5,17 +5,17 @@ use std::sync::atomic::AtomicBool;
 use proptest::prelude::*;
 
 use super::*;
-use crate::storage::APPEND_ONLY_PREFIX;
-use crate::storage::lsm::append_only;
-use crate::storage::lsm::compaction::job::Job;
-use crate::storage::lsm::compaction::picker::{
+use crate::engine::APPEND_ONLY_PREFIX;
+use crate::engine::lsm::append_only;
+use crate::engine::lsm::compaction::job::Job;
+use crate::engine::lsm::compaction::picker::{
     CompactionPlan, PickerContext, RunningCompactions, Scope, choose,
 };
-use crate::storage::lsm::compaction::range_deletions;
-use crate::storage::lsm::compaction::rules::Readers;
-use crate::storage::lsm::engine::Engine;
-use crate::storage::lsm::version::VersionEdit;
-use crate::storage::testing::value;
+use crate::engine::lsm::compaction::range_deletions;
+use crate::engine::lsm::compaction::rules::Readers;
+use crate::engine::lsm::engine::Engine;
+use crate::engine::lsm::version::VersionEdit;
+use crate::engine::testing::value;
 
 pub(super) fn log_key(number: u64) -> Vec<u8> {
     [&APPEND_ONLY_PREFIX[..], &number.to_be_bytes()].concat()

@@ -1,9 +1,9 @@
 //! Tests the memory and disk budgets shared by all engines, and the reported usage.
 
 use super::*;
-use crate::storage::lsm::testing::allocations;
-use crate::storage::testing::put;
-use crate::storage::tests::full_disk::assert_accepts_only_deletes;
+use crate::engine::lsm::testing::allocations;
+use crate::engine::testing::put;
+use crate::engine::tests::full_disk::assert_accepts_only_deletes;
 
 fn open_with(fs: &SimFileSystem, options: LsmOptions) -> LsmEnvironment {
     LsmEnvironment::open(Arc::new(fs.clone()), DIRECTORY, options).expect("opens")

@@ -2,8 +2,8 @@
 //! file system has no page cache.
 
 use super::*;
-use crate::storage::Direction;
-use crate::storage::testing::value;
+use crate::engine::Direction;
+use crate::engine::testing::value;
 use crate::util::blocking::without_disk;
 use crate::util::caching::without_caching;
 

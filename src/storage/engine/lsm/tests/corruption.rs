@@ -22,10 +22,10 @@ use std::ops::RangeBounds as _;
 use std::path::PathBuf;
 
 use super::*;
-use crate::storage::lsm::testing::allocations;
-use crate::storage::lsm::{ClosedEngine, Inspection, checkpoint};
-use crate::storage::testing::{put, rows};
-use crate::storage::{Direction, Reader};
+use crate::engine::lsm::testing::allocations;
+use crate::engine::lsm::{ClosedEngine, Inspection, checkpoint};
+use crate::engine::testing::{put, rows};
+use crate::engine::{Direction, Reader};
 use crate::util::fs::sim::Operation;
 use crate::util::fs::{FileSystem, read_file};
 

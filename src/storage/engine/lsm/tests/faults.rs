@@ -2,7 +2,7 @@
 //! recover from a full disk. Other write failures poison the engine, but reads continue to work.
 
 use super::*;
-use crate::storage::testing::{put, value};
+use crate::engine::testing::{put, value};
 use crate::util::fs::FileSystem as _;
 use crate::util::fs::sim::{Effect, Fault, LogEntry, Operation};
 

@@ -16,7 +16,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::*;
-use crate::storage::lsm::Inspection;
+use crate::engine::lsm::Inspection;
 use crate::util::fs::RealFileSystem;
 
 fn fixtures() -> PathBuf {
@@ -190,9 +190,7 @@ fn directories_of_earlier_versions_keep_their_content() {
         assert!(levels.count() >= 2, "{name} shows several levels: {status:?}");
         assert!(engine.durable() > Seqno(0) && status.keys > 0);
         let before = rows(&*engine);
-        engine
-            .write(&crate::storage::testing::put(b"new", b"1"), Durability::Sync)
-            .expect("writes");
+        engine.write(&crate::engine::testing::put(b"new", b"1"), Durability::Sync).expect("writes");
         engine.compact(KeyRange::ALL).expect("compacts");
         drop((engine, environment));
         let environment = open_real(&data, quiet());

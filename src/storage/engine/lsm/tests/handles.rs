@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::storage::Direction;
-use crate::storage::lsm::Inspection;
-use crate::storage::lsm::files::FileNumber;
-use crate::storage::testing::value;
+use crate::engine::Direction;
+use crate::engine::lsm::Inspection;
+use crate::engine::lsm::files::FileNumber;
+use crate::engine::testing::value;
 use crate::util::fs::sim::{Effect, Fault, Operation};
 use crate::util::fs::{FileSystem, RealFileSystem};
 
@@ -52,7 +52,7 @@ fn add_table_over_all(engine: &dyn StorageEngine) {
 }
 
 /// Reads one key of the table that was added in `round`.
-fn check(reader: &dyn crate::storage::Reader, owner: u8, round: u8) {
+fn check(reader: &dyn crate::engine::Reader, owner: u8, round: u8) {
     let found = value(reader, &[round, round % KEYS]);
     assert_eq!(found, Some(vec![owner + round; 9_000]), "of {owner}, round {round}");
 }

@@ -6,7 +6,7 @@
 use shuttle::thread;
 
 use super::*;
-use crate::storage::testing::value;
+use crate::engine::testing::value;
 use crate::util::interleave::explore;
 
 const ORDERS: usize = 400;

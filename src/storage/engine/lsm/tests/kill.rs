@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::storage::lsm::checkpoint;
-use crate::storage::testing::value;
+use crate::engine::lsm::checkpoint;
+use crate::engine::testing::value;
 use crate::util::fs::{FileSystem, RealFileSystem};
 
 const KILLS: u64 = 20;
@@ -135,7 +135,7 @@ struct Victim {
 impl Victim {
     fn start(directory: &Path, seed: u64) -> Self {
         let child = Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", "storage::lsm::tests::kill::the_child", "--nocapture", "--quiet"])
+            .args(["--exact", "engine::lsm::tests::kill::the_child", "--nocapture", "--quiet"])
             .env(DIRECTORY_VARIABLE, directory)
             .env(SEED_VARIABLE, seed.to_string())
             .stdout(Stdio::piped())

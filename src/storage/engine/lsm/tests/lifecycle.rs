@@ -1,7 +1,7 @@
 //! Engine lifecycle tests: log failures and gaps, changed options, and engine creation and removal.
 
 use super::*;
-use crate::storage::testing::value;
+use crate::engine::testing::value;
 use crate::util::fs::FileSystem;
 use crate::util::fs::sim::{Effect, Fault, Operation};
 

@@ -29,8 +29,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{LsmEnvironment, LsmOptions};
-use crate::storage::testing::{Row, put, rows};
-use crate::storage::{
+use crate::engine::testing::{Row, put, rows};
+use crate::engine::{
     Durability, Environment, Error, KeyRange, Result, Seqno, StorageEngine, WriteBatch,
 };
 use crate::util::fs::mount::{encrypted, mount};

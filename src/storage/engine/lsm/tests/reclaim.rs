@@ -1,7 +1,7 @@
 //! Tests that deleted data is reclaimed without a manual compaction, and on a nearly full disk.
 
 use super::*;
-use crate::storage::testing::value;
+use crate::engine::testing::value;
 
 const KEYS: u32 = 2_000;
 const VALUE_BYTES: usize = 2_000;

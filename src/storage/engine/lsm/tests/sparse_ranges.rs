@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::storage::lsm::key_list::KeyList;
-use crate::storage::lsm::scan::TreeScan;
-use crate::storage::testing::property;
-use crate::storage::tests::scans::{ScanMove, check_moves};
-use crate::storage::{Direction, Scan as _, Step};
+use crate::engine::lsm::key_list::KeyList;
+use crate::engine::lsm::scan::TreeScan;
+use crate::engine::testing::property;
+use crate::engine::tests::scans::{ScanMove, check_moves};
+use crate::engine::{Direction, Scan as _, Step};
 
 const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
 

@@ -3,7 +3,7 @@
 
 use super::append_only::log_key;
 use super::*;
-use crate::storage::APPEND_ONLY_PREFIX;
+use crate::engine::APPEND_ONLY_PREFIX;
 use crate::util::fs::MemoryFileSystem;
 
 const SCALE: u64 = 256;

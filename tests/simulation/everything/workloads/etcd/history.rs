@@ -2,14 +2,15 @@
 
 use std::cell::{Cell, RefCell};
 
+use kvstore_core::command::etcd::{EtcdResponse, Record, Revision, etcd_key};
+use kvstore_db::raft::Replica;
+use kvstore_db::state_machine::etcd::{EtcdEvent, decode_revision, read_detached};
+use kvstore_db::state_machine::read_changes;
+use kvstore_net::proto::etcd::mvccpb::event::EventType;
+use kvstore_net::proto::etcd::mvccpb::{Event, KeyValue};
+
 use super::model::{State, deletion};
 use super::{Check, Client, World};
-use crate::command::etcd::{EtcdResponse, Record, Revision, etcd_key};
-use crate::proto::etcd::mvccpb::event::EventType;
-use crate::proto::etcd::mvccpb::{Event, KeyValue};
-use crate::raft::Replica;
-use crate::state_machine::etcd::{EtcdEvent, decode_revision, read_detached};
-use crate::state_machine::read_changes;
 
 /// Every revision of a run. All lists are indexed by revision.
 pub(super) struct History {

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvstore_net::proto::etcd::etcdserverpb::response_op::Response;
+use kvstore_net::proto::etcd::etcdserverpb::{TxnRequest, TxnResponse};
+use kvstore_net::proto::etcd::mvccpb::event::EventType;
+
 use super::Check;
 use super::history::{History, index};
 use super::model::Execution;
-use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{TxnRequest, TxnResponse};
-use crate::proto::etcd::mvccpb::event::EventType;
 
 /// Covers the slew of a shard's clock.
 const TOLERANCE_MS: u64 = 300;

@@ -4,14 +4,14 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kvstore_net::proto::admin::etcd_admin_service_server::EtcdAdminService as _;
+use kvstore_net::proto::admin::{GetKeyHistoryRequest, GetKeyHistoryResponse};
 use tokio::time::Instant;
 use tonic::Code;
 
 use super::history::index;
 use super::requests::random_key;
 use super::{Check, Client, Profile, Shared, Step, Workload};
-use crate::proto::admin::etcd_admin_service_server::EtcdAdminService as _;
-use crate::proto::admin::{GetKeyHistoryRequest, GetKeyHistoryResponse};
 
 pub(super) struct KeyHistories {
     shared: Rc<Shared>,

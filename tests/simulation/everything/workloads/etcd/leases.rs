@@ -5,20 +5,20 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use futures::stream;
+use kvstore_api::etcd::EtcdService;
+use kvstore_core::access::{Caller, Permission, allow};
+use kvstore_core::command::LeaseScope;
+use kvstore_core::types::LeaseId;
+use kvstore_net::proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use kvstore_net::proto::etcd::etcdserverpb::lease_server::{Lease as _, LeaseServer};
+use kvstore_net::proto::etcd::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
+};
 use tonic::{Response, Status};
 
 use super::journal::Lease;
 use super::requests::{call, put, random_key, revision, txn};
 use super::{Client, Profile, Shared, Step, Workload};
-use crate::access::{Caller, Permission, allow};
-use crate::api::etcd::EtcdService;
-use crate::command::LeaseScope;
-use crate::proto::etcd::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcd::etcdserverpb::lease_server::{Lease as _, LeaseServer};
-use crate::proto::etcd::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
-};
-use crate::types::LeaseId;
 
 /// The shortest TTL that etcd grants.
 const TTL_SECONDS: u8 = 2;

@@ -6,6 +6,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_api::etcd::EtcdService;
+use kvstore_net::proto::etcd::etcdserverpb::PutRequest;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::v3lockpb::lock_server::Lock as _;
+use kvstore_net::proto::etcd::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -13,11 +18,6 @@ use super::history::index;
 use super::journal::Operation;
 use super::requests::{call, delete, revision, txn};
 use super::{Client, Profile, Shared, Step, Workload};
-use crate::api::etcd::EtcdService;
-use crate::proto::etcd::etcdserverpb::PutRequest;
-use crate::proto::etcd::etcdserverpb::request_op::Request;
-use crate::proto::etcd::v3lockpb::lock_server::Lock as _;
-use crate::proto::etcd::v3lockpb::{LockRequest, UnlockRequest};
 
 const NAME: &str = "lock";
 

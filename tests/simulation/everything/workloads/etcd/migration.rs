@@ -3,21 +3,22 @@
 
 use std::time::Duration;
 
+use kvstore_api::etcd_value;
+use kvstore_backup::Agent;
+use kvstore_core::command::etcd::{Record, RecordMeta};
+use kvstore_core::error::Result;
+use kvstore_core::types::{Key, LeaseId};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_db::state_machine::etcd::replay::ReplayedWrite;
+use kvstore_net::proto::etcd::mvccpb::KeyValue;
+use kvstore_simulator::{Shape, shape, simulate};
+
 use super::super::super::deployment::Deployment;
 use super::super::super::world::World;
 use super::super::requests::put;
 use super::history::{History, index};
 use super::restore::read_all;
 use super::{Check, Client};
-use crate::api::etcd_value;
-use crate::backup::Agent;
-use crate::command::etcd::{Record, RecordMeta};
-use crate::error::Result;
-use crate::proto::etcd::mvccpb::KeyValue;
-use crate::shard::ChangeLogLimits;
-use crate::sim::{Shape, shape, simulate};
-use crate::state_machine::etcd::replay::ReplayedWrite;
-use crate::types::{Key, LeaseId};
 
 const REVISIONS_MAX: i64 = 60;
 const REVISIONS_PER_PART: usize = 7;

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::proto::etcd::etcdserverpb::compare::{CompareResult, TargetUnion};
-use crate::proto::etcd::etcdserverpb::request_op::Request;
-use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::compare::{CompareResult, TargetUnion};
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::etcdserverpb::response_op::Response;
+use kvstore_net::proto::etcd::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::proto::etcd::mvccpb::event::EventType;
-use crate::proto::etcd::mvccpb::{Event, KeyValue};
+use kvstore_net::proto::etcd::mvccpb::event::EventType;
+use kvstore_net::proto::etcd::mvccpb::{Event, KeyValue};
 
 /// The keys at one revision.
 pub(super) type State = BTreeMap<Bytes, KeyValue>;

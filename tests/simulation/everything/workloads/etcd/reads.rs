@@ -5,15 +5,16 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::requests::{Failure, all_keys, call, random_span, range, revision, txn};
-use super::{Check, Client, Profile, Shared, Step, Workload};
-use crate::proto::etcd::etcdserverpb::kv_server::Kv;
-use crate::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
-use crate::proto::etcd::etcdserverpb::request_op::Request;
-use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{
+use kvstore_net::proto::etcd::etcdserverpb::kv_server::Kv;
+use kvstore_net::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::etcdserverpb::response_op::Response;
+use kvstore_net::proto::etcd::etcdserverpb::{
     CompactionRequest, HashKvRequest, RangeRequest, RangeResponse,
 };
+
+use super::requests::{Failure, all_keys, call, random_span, range, revision, txn};
+use super::{Check, Client, Profile, Shared, Step, Workload};
 
 pub(super) struct Reads {
     shared: Rc<Shared>,

@@ -1,6 +1,14 @@
 //! Sends the requests of the etcd API to random nodes, and records them in the journal.
 
 use bytes::Bytes;
+use kvstore_api::etcd::EtcdService;
+use kvstore_net::proto::etcd::etcdserverpb::kv_server::Kv;
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::etcdserverpb::response_op::Response;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp,
+    TxnRequest, TxnResponse,
+};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -8,14 +16,6 @@ use super::super::super::client::is_unknown;
 use super::super::super::world::World;
 use super::journal::Operation;
 use super::{Client, Shared};
-use crate::api::etcd::EtcdService;
-use crate::proto::etcd::etcdserverpb::kv_server::Kv;
-use crate::proto::etcd::etcdserverpb::request_op::Request;
-use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
-};
 
 /// The keys, in order. They include a prefix of another key, and bytes that are not ASCII.
 pub(super) const KEYS: [&[u8]; 7] = [b"a", b"a\0", b"b", b"c", b"d", b"\x80", b"\xff"];

@@ -6,6 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_backup::simulated::SimBackup;
+use kvstore_core::cluster::ShardLayout;
+use kvstore_core::error::{Error, Reason};
+use kvstore_db::shard::ChangeLogLimits;
+use kvstore_net::proto::etcd::etcdserverpb::kv_server::Kv;
+use kvstore_net::proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
+use kvstore_simulator::Shape;
+
 use super::super::super::deployment::Deployment;
 use super::super::backups::create;
 use super::history::index;
@@ -13,13 +21,6 @@ use super::migration::migrate;
 use super::model::State;
 use super::requests::{Failure, all_keys, call, range, revision};
 use super::{Check, Client, Profile, Shared, Step, Workload};
-use crate::backup::simulated::SimBackup;
-use crate::cluster::ShardLayout;
-use crate::error::{Error, Reason};
-use crate::proto::etcd::etcdserverpb::kv_server::Kv;
-use crate::proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
-use crate::shard::ChangeLogLimits;
-use crate::sim::Shape;
 
 pub(super) struct Restore {
     shared: Rc<Shared>,

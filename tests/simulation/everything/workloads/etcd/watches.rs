@@ -6,6 +6,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kvstore_api::etcd::EtcdService;
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::etcd::etcdserverpb::watch_client::WatchClient;
+use kvstore_net::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use kvstore_net::proto::etcd::etcdserverpb::watch_server::WatchServer;
+use kvstore_net::proto::etcd::etcdserverpb::{
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use kvstore_net::proto::etcd::mvccpb::Event;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -14,15 +23,6 @@ use super::history::{History, index};
 use super::model::contains;
 use super::requests::{all_keys, random_span, revision};
 use super::{Check, Client, Profile, Shared, Step, Workload};
-use crate::api::etcd::EtcdService;
-use crate::error::{Error, Reason};
-use crate::proto::etcd::etcdserverpb::watch_client::WatchClient;
-use crate::proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcd::etcdserverpb::watch_server::WatchServer;
-use crate::proto::etcd::etcdserverpb::{
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
-use crate::proto::etcd::mvccpb::Event;
 
 /// The watch id of a response that applies to all watches of its stream.
 const ALL_WATCHES: i64 = -1;

@@ -4,16 +4,16 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kvstore_net::proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use kvstore_net::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore_net::proto::etcd::etcdserverpb::response_op::Response;
+use kvstore_net::proto::etcd::etcdserverpb::{Compare, PutRequest, PutResponse, TxnRequest};
+use kvstore_net::proto::v1;
 
 use super::super::super::client::is_unknown;
 use super::journal::Operation;
 use super::requests::{KEYS, delete, only, operations, put, random_key, random_span, range, txn};
 use super::{Client, Profile, Shared, Step, Workload};
-use crate::proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use crate::proto::etcd::etcdserverpb::request_op::Request;
-use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{Compare, PutRequest, PutResponse, TxnRequest};
-use crate::proto::v1;
 
 /// A key that precedes all others and is rarely written, so that it outlives its change in the log.
 const COLD_KEY: &[u8] = b"A";

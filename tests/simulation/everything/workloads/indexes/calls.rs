@@ -1,15 +1,15 @@
 //! Sends a [`Search`] through the API, as a Query, Range or Count.
 
+use kvstore_core::error::Result;
 use kvstore_json::Test;
+use kvstore_net::proto::v1::{
+    Consistency, CountRequest, FieldTest, MembershipTest, QueryRequest, RangeRequest, field_test,
+    membership_test,
+};
 
 use super::super::super::client::Client;
 use super::PAGES_MAX;
 use super::model::{Documents, Membership, Search};
-use crate::error::Result;
-use crate::proto::v1::{
-    Consistency, CountRequest, FieldTest, MembershipTest, QueryRequest, RangeRequest, field_test,
-    membership_test,
-};
 
 fn filter(search: &Search) -> Vec<FieldTest> {
     let tests = search.tests.iter().cloned().map(|(pointer, test, operand)| {

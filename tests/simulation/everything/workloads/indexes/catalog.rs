@@ -1,11 +1,11 @@
 //! The workload's indexes, and the calls that create, list and drop them.
 
+use kvstore_net::proto::v1::{CreateIndexRequest, DropIndexRequest, ListIndexesRequest};
 use tokio::time::Instant;
 
 use super::super::super::Check;
 use super::super::super::client::{Client, TIMEOUT};
 use super::PREFIX;
-use crate::proto::v1::{CreateIndexRequest, DropIndexRequest, ListIndexesRequest};
 
 /// The definition of an index.
 #[derive(Debug, Clone, Copy)]

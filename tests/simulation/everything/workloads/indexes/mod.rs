@@ -19,6 +19,11 @@ mod writes;
 use std::cell::Cell;
 
 use futures::future::join;
+use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::error::{Error, Reason};
+use kvstore_db::injected_bugs;
+use kvstore_db::router::ScanReport;
+use kvstore_net::proto::v1::{Consistency, ListIndexesRequest};
 
 use self::catalog::{INDEXES, Index, PERMANENT, PLAIN_INDEXES, PREFIX_INDEXES, await_ready};
 use self::model::{Membership, Search, overflowing_tags};
@@ -28,11 +33,6 @@ use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Moment, Snapshot, World};
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, VersionGate as _};
-use crate::db::router::ScanReport;
-use crate::error::{Error, Reason};
-use crate::injected_bugs;
-use crate::proto::v1::{Consistency, ListIndexesRequest};
 
 const PREFIX: &str = "index/";
 

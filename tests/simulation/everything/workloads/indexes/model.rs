@@ -5,14 +5,14 @@
 
 use std::cmp::Ordering;
 
+use kvstore_db::injected_bugs;
+use kvstore_db::state_machine::indexes::ELEMENTS_MAX;
 use kvstore_json::Test;
 use serde_json::Value;
 
 use super::super::super::Check;
 use super::super::super::world::{Entries, Entry, World};
 use super::catalog::Index;
-use crate::injected_bugs;
-use crate::state_machine::indexes::ELEMENTS_MAX;
 
 /// Strings that agree in this many leading bytes sort as ties.
 const SORTED_STRING_BYTES: usize = 255;

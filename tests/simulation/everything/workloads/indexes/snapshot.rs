@@ -4,18 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvstore_core::error::Result;
+use kvstore_db::router::{Freshness, Order, PageLimits, Query, ScanReport, Selection};
+use kvstore_db::shard::Shard;
 use kvstore_json::{Field, FieldTest, MembershipTest, Pointer};
+use kvstore_net::proto::v1::Item;
+use kvstore_storage::engine::Direction;
 use uuid::Uuid;
 
 use super::super::super::client::Client;
 use super::super::super::world::Entries;
 use super::model::{Documents, Membership, Search};
 use super::{PAGES_MAX, PREFIX, has_options};
-use crate::db::router::{Freshness, Order, PageLimits, Query, ScanReport, Selection};
-use crate::error::Result;
-use crate::proto::v1::Item;
-use crate::shard::Shard;
-use crate::storage::Direction;
 
 /// A snapshot of all shards, with the result of a plain scan of the workload's keys.
 pub(super) struct ScannedSnapshot {

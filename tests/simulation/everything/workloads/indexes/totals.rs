@@ -1,13 +1,14 @@
 //! Totals `/n` by `/kind`, and compares the groups with a scan.
 
+use kvstore_core::error::Result;
+use kvstore_net::proto::v1::{AggregateGroup, AggregateRequest, Consistency};
+
 use super::super::super::Check;
 use super::super::super::client::Client;
 use super::super::super::world::Entries;
 use super::PAGES_MAX;
 use super::calls::query_request;
 use super::model::{Search, is_equal};
-use crate::error::Result;
-use crate::proto::v1::{AggregateGroup, AggregateRequest, Consistency};
 
 /// Aggregates the documents of an unordered `search`.
 pub(super) async fn read(

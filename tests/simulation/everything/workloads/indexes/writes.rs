@@ -5,18 +5,18 @@
 //! and their writes may fail or be applied late.
 
 use bytes::Bytes;
+use kvstore_core::error::Result;
+use kvstore_net::proto::v1::{
+    BatchPutRequest, DeleteRangeRequest, DeleteRequest, GrantLeaseRequest, Operation,
+    PatchOperation, PatchRequest, PutOperation, PutRequest, TouchRequest, TxnRequest, operation,
+    patch_operation, patch_request, put_request,
+};
 
 use super::super::super::Check;
 use super::super::super::client::Client;
 use super::super::super::world::World;
 use super::super::requests::{delete, keys, store, store_with, touch, txn};
 use super::model::{random_document, random_value};
-use crate::error::Result;
-use crate::proto::v1::{
-    BatchPutRequest, DeleteRangeRequest, DeleteRequest, GrantLeaseRequest, Operation,
-    PatchOperation, PatchRequest, PutOperation, PutRequest, TouchRequest, TxnRequest, operation,
-    patch_operation, patch_request, put_request,
-};
 
 /// The prefix of the owned keys in one partition. Every index can serve it.
 pub(super) const OWNED_PREFIX: &str = "index/a/own";

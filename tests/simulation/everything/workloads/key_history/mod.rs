@@ -9,6 +9,13 @@ mod writes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::{Error, Reason};
+use kvstore_net::proto::v1::{
+    DisableHistoryRequest, EnableHistoryRequest, HistoryOperation, KeyVersion,
+    ListHistoryPoliciesRequest, ListVersionsRequest,
+};
+
 use self::model::{Change, Model, VERSIONS};
 use self::writes::Write;
 use super::super::Check;
@@ -16,12 +23,6 @@ use super::super::client::Client;
 use super::super::world::{Moment, Snapshot};
 use super::requests::{batch, keys};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
-use crate::error::{Error, Reason};
-use crate::proto::v1::{
-    DisableHistoryRequest, EnableHistoryRequest, HistoryOperation, KeyVersion,
-    ListHistoryPoliciesRequest, ListVersionsRequest,
-};
 
 const KEYS_PER_FOLDER: usize = 3;
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kvstore_net::proto::v1::{HistoryOperation, KeyVersion, key_version};
+
 use super::super::super::Check;
-use crate::proto::v1::{HistoryOperation, KeyVersion, key_version};
 
 /// The number of versions that each key keeps.
 pub(super) const VERSIONS: usize = 4;

@@ -2,19 +2,22 @@
 
 use std::cell::RefCell;
 
-use super::super::super::Check;
-use super::super::super::client::Client;
-use super::super::requests::{add_with, batch, delete, merge, put, store, store_with, txn};
-use super::model::{Change, Model};
-use super::read_versions;
-use crate::error::{Kind, Reason};
-use crate::proto::v1::HistoryOperation::{Add, Delete, Expire, LeaseEnd, Patch, Put, Rollback};
-use crate::proto::v1::{
+use kvstore_core::error::{Kind, Reason};
+use kvstore_net::proto::v1::HistoryOperation::{
+    Add, Delete, Expire, LeaseEnd, Patch, Put, Rollback,
+};
+use kvstore_net::proto::v1::{
     AddOperation, BatchPutRequest, DeleteRangeRequest, DeleteRequest, GetVersionRequest,
     GrantLeaseRequest, HistoryOperation, Operation, PlanRollbackRequest, PurgeHistoryRequest,
     PutOperation, PutRequest, RevokeLeaseRequest, RollbackRequest, RollbackStep, TxnRequest,
     key_version,
 };
+
+use super::super::super::Check;
+use super::super::super::client::Client;
+use super::super::requests::{add_with, batch, delete, merge, put, store, store_with, txn};
+use super::model::{Change, Model};
+use super::read_versions;
 
 /// One user's change to a folder, whose keys no other client writes.
 pub(super) struct Write<'a> {

@@ -1,12 +1,12 @@
 //! Loads and commits one copier's checkpoints, and reports its progress.
 
+use kvstore_core::error::Result;
 use tokio::time::{Instant, sleep};
 
 use super::super::checkpoint::{Checkpoint, CopyCounts, ScanPosition};
 use super::super::job::{Job, Source};
 use super::super::{rpc, superseded, survey};
 use super::{ROUND_INTERVAL, local_replica, read, unusable};
-use crate::error::Result;
 use crate::node::Node;
 use crate::state_machine::copied_history::HISTORY_ROWS;
 

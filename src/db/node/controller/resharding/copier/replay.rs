@@ -10,19 +10,20 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::types::Version;
+use kvstore_storage::engine::Reader;
+use kvstore_storage::util::caching::without_caching;
+
 use super::super::checkpoint::{Obstacle, Watermark};
 use super::super::resumption::abandon_copy;
 use super::{Copier, ROUND_BYTES, read};
-use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::state::changes::NOTE_BYTES;
 use crate::state_machine::copied_history::rows_since;
 use crate::state_machine::key_history::rows as history_rows;
 use crate::state_machine::record::{DOCUMENT, document_key};
 use crate::state_machine::{changed_keys, is_resync_marker, read_changes};
-use crate::storage::Reader;
-use crate::types::Version;
-use crate::util::caching::without_caching;
 
 /// The bytes of the change log that are read at a time.
 const PAGE_BYTES: usize = 256 << 10;

@@ -5,13 +5,13 @@
 
 use std::pin::pin;
 
+use kvstore_core::error::Result;
+use kvstore_storage::util::caching::without_caching;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::super::checkpoint::SCAN_END;
 use super::{Copier, IDLE_ROUND_INTERVAL, ROUND_BYTES, read, slow_down_writes};
-use crate::error::Result;
-use crate::util::caching::without_caching;
 
 impl<'a> Copier<'a> {
     /// Scans from the cursor to the end. Without a `permit`, it first waits for its turn.

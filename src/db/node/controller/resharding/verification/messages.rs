@@ -3,13 +3,13 @@
 //! Any change to the hashes needs a new cluster version.
 
 use bytes::Bytes;
+use kvstore_storage::engine::KeyRange;
+use kvstore_storage::util::time::Timestamp;
 use prost::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
-use crate::storage::KeyRange;
-use crate::util::time::Timestamp;
 
 pub(super) const RPC: PeerRpc<CompareRequest, CompareResponse> =
     PeerRpc::new(AskKind::RowComparison, Encoding::PROTOBUF, Encoding::PROTOBUF);

@@ -27,20 +27,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kvstore_core::cluster::{CheckOutcome, NodeName};
+use kvstore_core::error::{Error, Reason, Result};
+use kvstore_storage::util::time::Timestamp;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
 use self::messages::{CompareRequest, CompareResponse, RPC, RowDigest, Selection};
 use super::rpc::SILENCE_TIMEOUTS;
-use crate::cluster::{CheckOutcome, NodeName};
-use crate::error::{Error, Reason, Result};
 use crate::node::{Node, ShardRoute};
 use crate::raft::replica::Replica;
 use crate::raft::state::changes::{TrackingGuard, written_index};
 use crate::raft::types::ReplicaId;
 use crate::state_machine::copied_history::is_dropped;
 use crate::state_machine::key_history::rows::HistoryRowKey;
-use crate::util::time::Timestamp;
 
 /// How long a copier retries a witness, in election timeouts. Giving up ends the attempt.
 const RETRY_TIMEOUTS: u32 = 2 * SILENCE_TIMEOUTS;

@@ -1,5 +1,7 @@
 //! Tests of the comparison without a cluster. `node::divergence` in `tests/simulation` has the scenarios.
 
+use kvstore_storage::engine::memory::MemoryEnvironment;
+use kvstore_storage::engine::{Durability, Environment as _, WriteBatch};
 use proptest::collection::btree_map;
 use proptest::prelude::*;
 
@@ -8,8 +10,6 @@ use super::witness::{PAGE_ROWS_MAX, compare};
 use super::*;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_kinds::{copied_prefixes, is_copied};
-use crate::storage::memory::MemoryEnvironment;
-use crate::storage::{Durability, Environment as _, WriteBatch};
 
 const WITNESS_CLOCK_MS: u64 = 10;
 

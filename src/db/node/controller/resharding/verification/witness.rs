@@ -4,20 +4,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvstore_core::error::Result;
+use kvstore_storage::engine::{Direction, EntryRef, KeyRange, Reader};
+use kvstore_storage::util::caching::without_caching;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::super::copier::read;
 use super::messages::{CompareRequest, CompareResponse, RPC, RowDigest, Selection};
 use super::wait_for_index;
-use crate::error::Result;
 use crate::node::Node;
 use crate::raft::state::changes::written_index;
 use crate::raft::types::GroupId;
 use crate::state_machine::last_version;
 use crate::state_machine::row_kinds::copied_prefixes;
-use crate::storage::{Direction, EntryRef, KeyRange, Reader};
-use crate::util::caching::without_caching;
 
 /// Maximum number of selections that a node reads at a time.
 const READS_MAX: usize = 16;

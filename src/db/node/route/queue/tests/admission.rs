@@ -1,7 +1,8 @@
 //! Tests of the proposal queue together with the write windows.
 
+use kvstore_core::command::{LeaseCommand, LeaseUser};
+
 use super::*;
-use crate::command::{LeaseCommand, LeaseUser};
 use crate::node::route::window::Reservation;
 
 const MIB: usize = 1 << 20;

@@ -1,7 +1,8 @@
 //! Tests of the order of commands through retries, and while a shard closes, reopens or is retired.
 
+use kvstore_core::command::Split;
+
 use super::*;
-use crate::command::Split;
 use crate::raft::write_order::WriteSequence;
 
 /// A session that pipelines the writes of one sequence. The tests use keys only as labels.

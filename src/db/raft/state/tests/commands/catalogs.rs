@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvstore_core::cluster::history_time::in_epoch;
+use kvstore_core::cluster::{HistoryCatalog, IndexCatalog, IndexDefinition, KeyPattern};
+use kvstore_core::command::{self, Backfill, KeyHistoryCommand, QuotaCommand, QuotaMark};
+use kvstore_storage::util::time::Timestamp;
 use rand::RngExt as _;
 
 use super::{CommandKind, Generator, key};
-use crate::cluster::history_time::in_epoch;
-use crate::cluster::{HistoryCatalog, IndexCatalog, IndexDefinition, KeyPattern};
-use crate::command::{self, Backfill, KeyHistoryCommand, QuotaCommand, QuotaMark};
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::ShardIndex;
 use crate::state_machine::key_history::tests::policy;
 use crate::state_machine::quotas;
-use crate::util::time::Timestamp;
 
 impl Generator {
     /// Returns a catalog with some of three indexes. It may be outdated, or redefine an id.

@@ -1,18 +1,18 @@
 //! Generates the rows that a shard receives in a split, a resharding or a migration.
 
 use bytes::Bytes;
+use kvstore_core::cluster::ShardLayout;
+use kvstore_core::command::etcd::{Record, RecordMeta};
+use kvstore_core::command::{CopiedRow, Outcome, Reshard};
+use kvstore_core::types::{Key, Version};
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
 use super::Generator;
-use crate::cluster::ShardLayout;
-use crate::command::etcd::{Record, RecordMeta};
-use crate::command::{CopiedRow, Outcome, Reshard};
 use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::record::{RecordedOutcome, document_key, document_row};
 use crate::state_machine::request_rows;
 use crate::state_machine::row_router::RowRouter;
-use crate::types::{Key, Version};
 
 impl Generator {
     /// Returns an upper bound on the versions in all parts, including a part in the current entry.

@@ -1,6 +1,6 @@
 //! The kinds of commands, and how often each is generated.
 
-use crate::command::{
+use kvstore_core::command::{
     Change, IndexCommand, KeyHistoryCommand, LeaseCommand, QuotaCommand, Reshard, Split, TxnStep,
 };
 

@@ -8,6 +8,13 @@ mod copies;
 mod kinds;
 
 use bytes::Bytes;
+use kvstore_core::command::{
+    self, Commit, CommitDecision, Condition, IndexCommand, LeaseCommand, LeaseRef, LeaseScope,
+    LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement, Predicate, Prepare,
+    PrepareNumber, QuotaFindings, QuotaLimit, QuotaViolation, RecountStep, Reshard, Split, Txn,
+    TxnId, TxnStep, TxnStepResult, Update,
+};
+use kvstore_core::types::{LeaseId, RequestLimits, ShardId};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
@@ -17,17 +24,10 @@ pub(super) use self::kinds::{COMMAND_KINDS, CommandKind};
 use super::key_history::by;
 use super::updates;
 use super::*;
-use crate::command::{
-    self, Commit, CommitDecision, Condition, IndexCommand, LeaseCommand, LeaseRef, LeaseScope,
-    LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement, Predicate, Prepare,
-    PrepareNumber, QuotaFindings, QuotaLimit, QuotaViolation, RecountStep, Reshard, Split, Txn,
-    TxnId, TxnStep, TxnStepResult, Update,
-};
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog};
 use crate::state_machine::leases::rows::scan_timers;
 use crate::state_machine::quotas;
-use crate::types::{LeaseId, RequestLimits, ShardId};
 
 /// The parameters for the keys and values that a test run generates.
 #[derive(Debug, Clone, Copy)]

@@ -4,13 +4,13 @@
 use std::slice;
 use std::sync::Arc;
 
-use crate::storage::lsm::compaction::picker::Input;
-use crate::storage::lsm::files::TableFile;
-use crate::storage::lsm::key::InternalEntry;
-use crate::storage::lsm::level::{Level, Span};
-use crate::storage::lsm::table::{Access, Table, TableCursor};
-use crate::storage::lsm::version::Version;
-use crate::storage::{KeyRange, Result};
+use crate::engine::lsm::compaction::picker::Input;
+use crate::engine::lsm::files::TableFile;
+use crate::engine::lsm::key::InternalEntry;
+use crate::engine::lsm::level::{Level, Span};
+use crate::engine::lsm::table::{Access, Table, TableCursor};
+use crate::engine::lsm::version::Version;
+use crate::engine::{KeyRange, Result};
 
 /// The entries of several tables that do not overlap, in order.
 struct Run<'a> {

@@ -18,12 +18,12 @@ use self::outputs::Outputs;
 use super::garbage::NewerTables;
 use super::picker::Input;
 use super::rules::{KeyRules, Readers};
-use crate::storage::lsm::files::{TableDirectory, TableFile};
-use crate::storage::lsm::key::KeyHash;
-use crate::storage::lsm::options::TableOptions;
-use crate::storage::lsm::table::{Fragment, RangeDeletions};
-use crate::storage::lsm::version::{Version, VersionEdit};
-use crate::storage::{KeyRange, Result};
+use crate::engine::lsm::files::{TableDirectory, TableFile};
+use crate::engine::lsm::key::KeyHash;
+use crate::engine::lsm::options::TableOptions;
+use crate::engine::lsm::table::{Fragment, RangeDeletions};
+use crate::engine::lsm::version::{Version, VersionEdit};
+use crate::engine::{KeyRange, Result};
 
 /// The parameters of one merge.
 #[derive(Debug)]

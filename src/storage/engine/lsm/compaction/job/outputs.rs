@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::vec;
 
 use super::Job;
-use crate::storage::Result;
-use crate::storage::lsm::append_only;
-use crate::storage::lsm::files::{FileNumber, TableFile};
-use crate::storage::lsm::key::{InternalEntry, KeyHash};
-use crate::storage::lsm::level::Span;
-use crate::storage::lsm::table::{Fragment, TableBuilder};
-use crate::storage::lsm::version::{AddedTable, LAST_LEVEL};
+use crate::engine::Result;
+use crate::engine::lsm::append_only;
+use crate::engine::lsm::files::{FileNumber, TableFile};
+use crate::engine::lsm::key::{InternalEntry, KeyHash};
+use crate::engine::lsm::level::Span;
+use crate::engine::lsm::table::{Fragment, TableBuilder};
+use crate::engine::lsm::version::{AddedTable, LAST_LEVEL};
 
 /// Limits how many bytes of the next deeper level one output table may overlap. The limit is this
 /// number times the target table size.

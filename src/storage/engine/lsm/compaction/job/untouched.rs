@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use super::Job;
-use crate::storage::Result;
-use crate::storage::lsm::append_only;
-use crate::storage::lsm::compaction::picker::{Input, has_garbage};
-use crate::storage::lsm::files::TableFile;
-use crate::storage::lsm::level::Span;
+use crate::engine::Result;
+use crate::engine::lsm::append_only;
+use crate::engine::lsm::compaction::picker::{Input, has_garbage};
+use crate::engine::lsm::files::TableFile;
+use crate::engine::lsm::level::Span;
 
 /// A table below the target size divided by this number is merged anyway, so that small tables do
 /// not accumulate.

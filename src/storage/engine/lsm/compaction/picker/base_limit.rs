@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::shape::Shape;
 use super::{CompactionPlan, PickerOptions};
-use crate::storage::lsm::version::{LEVELS, Version, VersionEdit};
+use crate::engine::lsm::version::{LEVELS, Version, VersionEdit};
 
 /// The base level may hold this many level 0 merges. Beyond that, another level writes less.
 const MERGES_PER_BASE: u64 = 4;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use super::shape::Shape;
 use super::{CompactionPlan, Input, Picker};
-use crate::storage::lsm::append_only;
-use crate::storage::lsm::files::TableFile;
-use crate::storage::lsm::level::Span;
-use crate::storage::lsm::version::LAST_LEVEL;
+use crate::engine::lsm::append_only;
+use crate::engine::lsm::files::TableFile;
+use crate::engine::lsm::level::Span;
+use crate::engine::lsm::version::LAST_LEVEL;
 
 /// A table is moved down without rewriting only if it overlaps little data in the level below its
 /// destination: at most this many tables, and this number times the configured table size. A table

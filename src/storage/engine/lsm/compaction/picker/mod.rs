@@ -92,10 +92,10 @@ pub(crate) use self::space::{
     ManualCompaction, ManualStep, choose_manual, choose_manual_within, has_garbage,
 };
 use super::rules::Readers;
-use crate::storage::lsm::files::TableFile;
-use crate::storage::lsm::level::Span;
-use crate::storage::lsm::table::Fragment;
-use crate::storage::lsm::version::{AddedTable, LAST_LEVEL, Version, VersionEdit};
+use crate::engine::lsm::files::TableFile;
+use crate::engine::lsm::level::Span;
+use crate::engine::lsm::table::Fragment;
+use crate::engine::lsm::version::{AddedTable, LAST_LEVEL, Version, VersionEdit};
 
 /// A level 0 merge waits for an oversized base level to shrink, if it would rewrite more than this
 /// many bytes of that level for each byte of its own.

@@ -4,8 +4,8 @@
 use std::collections::HashSet;
 
 use super::CompactionPlan;
-use crate::storage::lsm::files::{FileNumber, TableFile};
-use crate::storage::lsm::level::Span;
+use crate::engine::lsm::files::{FileNumber, TableFile};
+use crate::engine::lsm::level::Span;
 
 /// The running compactions of one engine.
 #[derive(Debug, Default)]

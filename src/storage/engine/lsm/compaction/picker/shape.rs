@@ -6,8 +6,8 @@
 //! any database size, which keeps space amplification near 1.1 (Dong et al., CIDR '17).
 
 use super::PickerOptions;
-use crate::storage::lsm::append_only;
-use crate::storage::lsm::version::{LAST_LEVEL, LEVELS, Version};
+use crate::engine::lsm::append_only;
+use crate::engine::lsm::version::{LAST_LEVEL, LEVELS, Version};
 
 /// The number of tables to aim for in a small upper level and in a small last level. With several
 /// tables, a compaction can pick the densest part of a level, and rewrites little beyond its bounds.

@@ -8,11 +8,11 @@
 use std::sync::Arc;
 
 use super::{CompactionPlan, Input, Picker, PickerContext, PickerOptions};
-use crate::storage::lsm::files::{FileNumber, TableFile};
-use crate::storage::lsm::level::Span;
-use crate::storage::lsm::table::Properties;
-use crate::storage::lsm::version::{LAST_LEVEL, LEVELS, Version};
-use crate::storage::{KeyRange, Seqno};
+use crate::engine::lsm::files::{FileNumber, TableFile};
+use crate::engine::lsm::level::Span;
+use crate::engine::lsm::table::Properties;
+use crate::engine::lsm::version::{LAST_LEVEL, LEVELS, Version};
+use crate::engine::{KeyRange, Seqno};
 use crate::util::time::Timestamp;
 
 impl Picker<'_> {

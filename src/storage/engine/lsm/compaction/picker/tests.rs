@@ -16,18 +16,18 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use super::*;
-use crate::storage::Seqno;
-use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::compaction::rules::ReadPoint;
-use crate::storage::lsm::files::{FileNumber, TableDirectory};
-use crate::storage::lsm::level::Span;
-use crate::storage::lsm::open_files::OpenFiles;
-use crate::storage::lsm::table::{Properties, RangeDeletions, TableMetadata, TableUid, UpperBound};
-use crate::storage::lsm::version::{FlushPoint, LAST_LEVEL};
+use crate::engine::Seqno;
+use crate::engine::lsm::cache::BlockCache;
+use crate::engine::lsm::compaction::rules::ReadPoint;
+use crate::engine::lsm::files::{FileNumber, TableDirectory};
+use crate::engine::lsm::level::Span;
+use crate::engine::lsm::open_files::OpenFiles;
+use crate::engine::lsm::table::{Properties, RangeDeletions, TableMetadata, TableUid, UpperBound};
+use crate::engine::lsm::version::{FlushPoint, LAST_LEVEL};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::Timestamp;
 
-const SCRIPTS: &str = "src/storage/lsm/compaction/testscripts";
+const SCRIPTS: &str = "engine/lsm/compaction/testscripts";
 
 const MIB: u64 = 1 << 20;
 

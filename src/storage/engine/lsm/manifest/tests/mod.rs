@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::*;
-use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::open_files::OpenFiles;
-use crate::storage::lsm::table::{Properties, TableMetadata, UpperBound};
-use crate::storage::lsm::version::{AddedTable, FlushPoint};
-use crate::storage::{Result, Seqno};
+use crate::engine::lsm::cache::BlockCache;
+use crate::engine::lsm::open_files::OpenFiles;
+use crate::engine::lsm::table::{Properties, TableMetadata, UpperBound};
+use crate::engine::lsm::version::{AddedTable, FlushPoint};
+use crate::engine::{Result, Seqno};
 use crate::util::fs::mount::{encrypted, mount};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem, Operation};

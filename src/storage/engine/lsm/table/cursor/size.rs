@@ -6,11 +6,11 @@ use std::ops::{Deref, Range};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::TableCursor;
-use crate::storage::lsm::key::Ordinal;
-use crate::storage::lsm::table::block::DataBlock;
-use crate::storage::lsm::table::index::BlockHandle;
-use crate::storage::lsm::table::reader::{Index, Table};
-use crate::storage::{RangeSize, Result};
+use crate::engine::lsm::key::Ordinal;
+use crate::engine::lsm::table::block::DataBlock;
+use crate::engine::lsm::table::index::BlockHandle;
+use crate::engine::lsm::table::reader::{Index, Table};
+use crate::engine::{RangeSize, Result};
 
 /// The most blocks in the sample for an uncompressed size.
 const SAMPLE_BLOCKS: usize = 4;

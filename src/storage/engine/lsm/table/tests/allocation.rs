@@ -1,7 +1,7 @@
 //! Checks that reads of cached blocks do not allocate.
 
 use super::*;
-use crate::storage::lsm::testing::{Allocations, allocations};
+use crate::engine::lsm::testing::{Allocations, allocations};
 use crate::util::fs::sim::Operation;
 
 fn numbered(count: u64) -> Vec<Row> {

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::super::format::{FOOTER_BYTES, Footer, PAYLOAD_BYTES_MAX, SEAL_BYTES, seal_raw, unseal};
 use super::*;
-use crate::storage::lsm::options::Compression;
-use crate::storage::lsm::testing::allocations;
+use crate::engine::lsm::options::Compression;
+use crate::engine::lsm::testing::allocations;
 use crate::util::fs::{FileSystem, read_file};
 
 const DELETIONS: [(&[u8], &[u8], u64); 2] = [(b"key02", b"key05", 33), (b"key04", b"zz", 7)];

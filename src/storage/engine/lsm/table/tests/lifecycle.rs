@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::super::builder::SYNC_BYTES;
 use super::super::{Properties, UpperBound};
 use super::*;
-use crate::storage::lsm::key::SEQNO_MAX;
-use crate::storage::lsm::options::Compression;
+use crate::engine::lsm::key::SEQNO_MAX;
+use crate::engine::lsm::options::Compression;
 use crate::util::fs::sim::{Effect, Fault, Operation};
 use crate::util::fs::{FileSystem, RealFileSystem, read_file};
 
@@ -66,7 +66,7 @@ fn builder_rejects_invalid_entries_and_stays_usable() {
     let fs = SimFileSystem::new(0);
     let mut builder =
         TableBuilder::create(&fs, &path(), TableUid(1), TableOptions::default()).expect("created");
-    let long = vec![b'x'; crate::storage::KEY_BYTES_MAX + 1];
+    let long = vec![b'x'; crate::engine::KEY_BYTES_MAX + 1];
     let mut add = |entry: InternalEntry<'_>| builder.add(&entry, KeyHash::of(entry.key));
     add(InternalEntry::put(b"b", Seqno(5), b"1", None)).expect("in order");
     for (entry, why) in [
@@ -131,8 +131,8 @@ fn blocks_have_the_configured_size() {
 fn the_largest_key_and_value_fit() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join("1.sst");
-    let key = vec![b'k'; crate::storage::KEY_BYTES_MAX];
-    let value = vec![7; crate::storage::VALUE_BYTES_MAX];
+    let key = vec![b'k'; crate::engine::KEY_BYTES_MAX];
+    let value = vec![7; crate::engine::VALUE_BYTES_MAX];
     let expires_at = Some(Timestamp::from_millis(1));
     let large = InternalEntry::put(&key, SEQNO_MAX, &value, expires_at);
     let small = InternalEntry::put(b"a", Seqno(1), b"1", None);

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{Access, Table, TableBuilder, TableMetadata, TableUid};
-use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind};
-use crate::storage::lsm::options::TableOptions;
-use crate::storage::{Error, KeyRange, Result, Seqno};
+use crate::engine::lsm::cache::BlockCache;
+use crate::engine::lsm::key::{InternalEntry, KeyHash, Kind};
+use crate::engine::lsm::options::TableOptions;
+use crate::engine::{Error, KeyRange, Result, Seqno};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::Timestamp;
 

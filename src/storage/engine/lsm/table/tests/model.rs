@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::storage::lsm::options::Compression;
+use crate::engine::lsm::options::Compression;
 
 type Model = BTreeMap<(Vec<u8>, Reverse<u64>), Row>;
 
@@ -21,7 +21,7 @@ fn arbitrary_key() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-const KEY_BYTES_MAX: usize = crate::storage::KEY_BYTES_MAX;
+const KEY_BYTES_MAX: usize = crate::engine::KEY_BYTES_MAX;
 
 fn arbitrary_value() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![

@@ -2,8 +2,8 @@
 
 use imbl::OrdMap;
 
-use crate::storage::testing::Row;
-use crate::storage::{Direction, KeyRange, Reader};
+use crate::engine::testing::Row;
+use crate::engine::{Direction, KeyRange, Reader};
 use crate::util::time::Timestamp;
 
 /// A reference model: a persistent map, which is cheap to clone, and a clock.

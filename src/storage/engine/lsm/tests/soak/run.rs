@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::super::*;
 use super::model::Model;
-use crate::storage::{Direction, Reader};
+use crate::engine::{Direction, Reader};
 
 /// An engine with its expected content.
 struct Subject {

@@ -1,7 +1,7 @@
 //! Tests where compaction output is split into tables.
 
 use super::*;
-use crate::storage::lsm::level::Span;
+use crate::engine::lsm::level::Span;
 
 /// Sizes of the tables of a level.
 fn sizes(engine: &Engine, level: usize) -> Vec<u64> {

@@ -1,8 +1,8 @@
 //! Tests that aborted and failed merges have no effect and can be retried.
 
 use super::*;
-use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::open_files::OpenFiles;
+use crate::engine::lsm::cache::BlockCache;
+use crate::engine::lsm::open_files::OpenFiles;
 use crate::util::fs::sim::{Effect, Fault, Operation};
 
 /// Returns an engine with four level 0 tables, its file names, and the inputs to merge all four.

@@ -8,24 +8,23 @@ mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
 use std::sync::Arc;
 
 use super::*;
-use crate::storage::lsm::cache::BlockCache;
-use crate::storage::lsm::compaction::picker::{
+use crate::engine::lsm::cache::BlockCache;
+use crate::engine::lsm::compaction::picker::{
     CompactionPlan, CompactionReason, JobNumber, ManualCompaction, ManualStep, PickerContext,
     PickerOptions, RunningCompactions, Scope, choose, choose_manual,
 };
-use crate::storage::lsm::compaction::range_deletions;
-use crate::storage::lsm::compaction::rules::ReadPoint;
-use crate::storage::lsm::files::FileNumber;
-use crate::storage::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
-use crate::storage::lsm::manifest::Manifest;
-use crate::storage::lsm::open_files::OpenFiles;
-use crate::storage::lsm::table::{Access, Table, TableBuilder};
-use crate::storage::lsm::version::{AddedTable, FlushPoint};
-use crate::storage::{Error, Seqno};
+use crate::engine::lsm::compaction::range_deletions;
+use crate::engine::lsm::compaction::rules::ReadPoint;
+use crate::engine::lsm::files::FileNumber;
+use crate::engine::lsm::key::{InternalEntry, Kind, SEQNO_MAX};
+use crate::engine::lsm::manifest::Manifest;
+use crate::engine::lsm::open_files::OpenFiles;
+use crate::engine::lsm::table::{Access, Table, TableBuilder};
+use crate::engine::lsm::version::{AddedTable, FlushPoint};
+use crate::engine::{Error, Seqno};
 use crate::util::fs::FileSystem;
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::Timestamp;
@@ -344,7 +343,7 @@ impl Engine {
     /// Returns the number of all entries and range deletions.
     fn entries(&self) -> u64 {
         let version = self.version();
-        let count = |table: &Arc<crate::storage::lsm::files::TableFile>| {
+        let count = |table: &Arc<crate::engine::lsm::files::TableFile>| {
             table.properties().entries + table.properties().range_deletions
         };
         version.tables().map(|(_, table)| count(table)).sum()
