@@ -1,4 +1,4 @@
-# Runs all groups of .ci/run, a check for security advisories, and the steps of scripts/soak that need neither hours nor an idle machine.
+# Runs all groups of .ci/run, a check for security advisories, and the steps of .ci/soak that need neither hours nor an idle machine.
 name: CI
 
 on:
@@ -39,10 +39,10 @@ jobs:
           - .ci/run --all processes upgrades faults no-test-features benches
           - .ci/run --all conformance go java python rust typescript client-clusters console
           - .ci/run --all docs deploy kubernetes packages etcd
-          - scripts/soak faults deploy clients console
-          - scripts/soak packages
-          - scripts/soak archive
-    # scripts/install needs Debian, and the tests mount file systems and start containers.
+          - .ci/soak faults deploy clients console
+          - .ci/soak packages
+          - .ci/soak archive
+    # .ci/install needs Debian, and the tests mount file systems and start containers.
     container:
       image: rust:1.100-bookworm
       options: --privileged --init
@@ -58,6 +58,6 @@ jobs:
           path: |
             ~/.cache/kvstore-ci
             ~/.cache/kvstore-tools
-          key: ${{ matrix.command }}-${{ hashFiles('Cargo.lock', 'scripts/install') }}
+          key: ${{ matrix.command }}-${{ hashFiles('Cargo.lock', '.ci/install') }}
       - run: rustup component add clippy rustfmt
       - run: ${{ matrix.command }}

@@ -50,7 +50,7 @@ def backups_have_room(built: str) -> None:
 
 
 def main() -> None:
-    kubectl = subprocess.check_output([ROOT / "scripts/kubernetes-tools"], text=True).strip() + "/kubectl"
+    kubectl = subprocess.check_output([ROOT / ".ci/kubernetes-tools"], text=True).strip() + "/kubectl"
     for name in ("kubernetes", "kubernetes-tls", "kubernetes-insecure"):
         built = subprocess.check_output([kubectl, "kustomize", HERE.with_name(name)], text=True)
         schemas_fit(built)

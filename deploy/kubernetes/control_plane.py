@@ -3,7 +3,7 @@
 
     deploy/kubernetes/control_plane.py [MANIFESTS]
 
-Runs etcd, kube-apiserver and kube-controller-manager on loopback; scripts/kubernetes-tools installs
+Runs etcd, kube-apiserver and kube-controller-manager on loopback; .ci/kubernetes-tools installs
 them. There is no kubelet, so pods stay pending, but the real controllers create and delete the pods
 and their volume claims. tests/deployment tests what runs inside the pods. MANIFESTS is this directory by default.
 """
@@ -48,7 +48,7 @@ class ControlPlane:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.tools = Path(subprocess.check_output([ROOT / "scripts/kubernetes-tools"], text=True).strip())
+        self.tools = Path(subprocess.check_output([ROOT / ".ci/kubernetes-tools"], text=True).strip())
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.environment = {
             "PATH": f"{self.tools}:{os.environ['PATH']}",

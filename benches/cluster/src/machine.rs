@@ -108,7 +108,7 @@ pub fn print(options: &Options) -> Outcome<()> {
 /// Returns the first line of the binary's `--version` output.
 fn version(system: System, program: &Path) -> Outcome<String> {
     let hint = match system {
-        System::Etcd => "build it (scripts/etcd-tools), and pass etcd=PATH",
+        System::Etcd => "build it (.ci/etcd-tools), and pass etcd=PATH",
         System::Kvstore => "build it (cargo build --profile dist) or pass kvstore=PATH",
     };
     let output = Command::new(program)

@@ -57,12 +57,12 @@ pub(crate) fn at_version(program: PathBuf, version: &'static str) -> Setup {
     Setup { program, ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
 }
 
-/// Returns the binary of release 0.2.0 if `KVSTORE_TEST_RELEASE_0_2` names it, as in `scripts/soak`.
+/// Returns the binary of release 0.2.0 if `KVSTORE_TEST_RELEASE_0_2` names it, as in `.ci/soak`.
 pub(crate) fn release_0_2() -> Option<PathBuf> {
     std::env::var_os("KVSTORE_TEST_RELEASE_0_2").map(PathBuf::from)
 }
 
-/// Returns the binary of release 0.5.0 if `KVSTORE_TEST_RELEASE_0_5` names it, as in `scripts/soak`.
+/// Returns the binary of release 0.5.0 if `KVSTORE_TEST_RELEASE_0_5` names it, as in `.ci/soak`.
 pub(crate) fn release_0_5() -> Option<PathBuf> {
     std::env::var_os("KVSTORE_TEST_RELEASE_0_5").map(PathBuf::from)
 }

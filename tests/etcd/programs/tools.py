@@ -47,7 +47,7 @@ def conda(prefix: Path, *packages: str) -> None:
 
 
 def go_build(module: Path, *arguments: str | Path) -> None:
-    # The flags match those in scripts/etcd-tools, so that both share Go's build cache.
+    # The flags match those in .ci/etcd-tools, so that both share Go's build cache.
     installer("env", "CGO_ENABLED=0", "go", "build", "-C", module, "-trimpath", "-ldflags=-w", *arguments)
 
 
@@ -55,14 +55,14 @@ def go_build(module: Path, *arguments: str | Path) -> None:
 def etcd_tool(name: str) -> Path:
     """Returns the path of `etcd`, `etcdctl`, `etcdutl` or `benchmark`."""
     optional = [name] if name == "benchmark" else []
-    directory = subprocess.check_output([str(ROOT / "scripts/etcd-tools"), *optional], text=True)
+    directory = subprocess.check_output([str(ROOT / ".ci/etcd-tools"), *optional], text=True)
     return Path(directory.strip()) / name
 
 
 @functools.cache
 def kubernetes() -> Path:
     """Returns the directory of kubeadm, kubectl and the control plane's binaries."""
-    return Path(subprocess.check_output([ROOT / "scripts/kubernetes-tools"], text=True).strip())
+    return Path(subprocess.check_output([ROOT / ".ci/kubernetes-tools"], text=True).strip())
 
 
 def coredns() -> Path:

@@ -34,7 +34,7 @@ pub const LAUNCHER: [&str; 11] = [
 pub fn check_installed() -> Outcome<()> {
     for program in ["valgrind", "vgdb"] {
         Command::new(program).arg("--help").output().map_err(|error| {
-            format!("cannot run {program}: {error}; install Valgrind, or run scripts/install")
+            format!("cannot run {program}: {error}; install Valgrind, or run .ci/install")
         })?;
     }
     Ok(())

@@ -24,7 +24,7 @@ def run(bed: Testbed, etcd: Path | None = None) -> None:
 
 
 def old_release(bed: Testbed) -> None:
-    directory = subprocess.check_output([str(tools.ROOT / "scripts/kubernetes-tools")], text=True)
+    directory = subprocess.check_output([str(tools.ROOT / ".ci/kubernetes-tools")], text=True)
     etcd = Path(directory.strip()) / "etcd"
     migration.run(bed, etcd)
     run(bed, etcd)
