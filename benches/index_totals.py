@@ -1,4 +1,4 @@
-"""The orders, queries and expected results of the part `totals` of benches/indexes."""
+"""The orders, queries and expected results of the part `totals` of benches/indexes.py."""
 
 import json
 import random

@@ -1,4 +1,4 @@
-// A disk with slow reads and a cold page cache, which benches/cold-writes loads into a node by LD_PRELOAD.
+// A disk with slow reads and a cold page cache, which benches/cold_writes.py loads into a node by LD_PRELOAD.
 
 #define _GNU_SOURCE
 #include <err.h>

@@ -44,7 +44,7 @@ mod allocator {
     /// The default of one second saves page faults, but under heavy writes it retains about 100 MiB
     /// that no memory budget covers. A shorter delay is not enough, because a race between a purge and
     /// a concurrent free can stop all delayed purges until some thread exits (libmimalloc-sys 0.1.49).
-    /// `scripts/small-node` checks the effect.
+    /// `tests/system/drills/small_node.py` checks the effect.
     pub(super) fn fit_to_available_memory() {
         if kvstore_internal_config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES)
         {

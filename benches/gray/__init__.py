@@ -1,1 +1,1 @@
-"""The modules of benches/gray-failures."""
+"""The modules of benches/gray_failures.py."""

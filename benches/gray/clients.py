@@ -14,10 +14,10 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness import NETWORK_ERRORS, Node, child, sleep
+from tests.system.harness import NETWORK_ERRORS, Node, child, sleep
+from tests.system.harness.tasks import first_line
 
 from .systems import Cluster, Request
-from .tasks import first_line
 
 OK = "OK"
 KEYS = 1_000

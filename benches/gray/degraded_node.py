@@ -7,14 +7,14 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from harness import INTERRUPTED, Failure, Node, require, sleep, wait_until
+from tests.system.harness import INTERRUPTED, Failure, Node, require, sleep, wait_until
+from tests.system.harness.tasks import background, describe
 
 from .clients import Load, Lock, put_load
 from .monitor import LeaderHistory
 from .node_faults import FAULTS, mount_volume
 from .rates import compare_rates
 from .systems import SYSTEMS, Shard, count_led
-from .tasks import background, describe
 from .testbed import create_directories
 
 ROW = "{:14} {:8} {:8} {:>6} {:>5} {:>6} {:>5} {:>7} {:>5}  {:9} {}"

@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from harness import Node
+from tests.system.harness import Node
+from tests.system.harness.tasks import repeated
 
-from .tasks import repeated
 from .testbed import Testbed
 
 INTERVAL = 3

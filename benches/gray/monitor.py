@@ -3,7 +3,7 @@
 import time
 from typing import TextIO
 
-from harness import Node
+from tests.system.harness import Node
 
 from .systems import Cluster, Shard
 

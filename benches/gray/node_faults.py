@@ -13,9 +13,8 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Literal
 
-from harness import Node, child, require, run
-
-from .tasks import background, first_line
+from tests.system.harness import Node, child, require, run
+from tests.system.harness.tasks import background, first_line
 
 SYNC_DELAY_MS = 700
 RUN_SECONDS = 0.02

@@ -6,7 +6,7 @@ import statistics
 from bisect import bisect_left
 from dataclasses import dataclass
 
-from harness import require
+from tests.system.harness import require
 
 RECOVERED = 0.9
 

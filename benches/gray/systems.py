@@ -10,7 +10,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from harness import READINESS_PATH, Failure, Node, serve_command
+from tests.system.harness import READINESS_PATH, Failure, Node, serve_command
 
 CLUSTER_SECRET = secrets.token_hex()
 

@@ -7,15 +7,15 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness import Failure, Node, sleep, wait_until
+from tests.system.harness import Failure, Node, sleep, wait_until
+from tests.system.harness.network import Network
+from tests.system.harness.report import Measurement
+from tests.system.harness.tasks import background, repeated
 
 from .clients import SMALL_VALUE_BYTES, Load, put_load
 from .monitor import Monitor
-from .network import Network
 from .rates import Rates, compare_rates
-from .report import Measurement
 from .systems import SYSTEMS
-from .tasks import background, repeated
 
 SAMPLE_INTERVAL = 0.5
 

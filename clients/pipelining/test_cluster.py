@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
-from harness import cluster, serve_command, wait_ready, wait_until
+from tests.system.harness import cluster, serve_command, wait_ready, wait_until
 
 from caller import CLIENTS, LANGUAGE, LONG_TIMEOUT_MS, Call, caller, environment
 from linearizability import violation

@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 
 import grpc
 import pytest
-from harness import cluster, wait_until
 from kvstore.v1 import kv_pb2, kv_pb2_grpc
+from tests.system.harness import cluster, wait_until
 
 from caller import LANGUAGE, WAIT_SECONDS, Call, caller
 from linearizability import violation

@@ -5,10 +5,10 @@ import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
-from harness import INTERRUPTED, require
+from tests.system.harness import INTERRUPTED, require
+from tests.system.harness.report import Measurement, format_table
+from tests.system.harness.tasks import describe
 
-from ..report import Measurement, format_table
-from ..tasks import describe
 from ..testbed import Testbed, UnstableCluster
 from . import bandwidth, disks, links
 

@@ -8,13 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 
-from harness import INTERRUPTED, require, sleep
+from tests.system.harness import INTERRUPTED, require, sleep
+from tests.system.harness.link_faults import limited
+from tests.system.harness.report import Measurement, at_most, equal
+from tests.system.harness.tasks import background, repeated, time_until
 
 from ..clients import OK, Call, Client, Load, Lock, call, document, put_load
-from ..link_faults import limited
-from ..report import Measurement, at_most, equal
 from ..systems import Request
-from ..tasks import background, repeated, time_until
 from ..testbed import Row, Testbed
 
 MB = 1_000_000

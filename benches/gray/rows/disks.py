@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from harness import require
+from tests.system.harness import require
+from tests.system.harness.report import Measurement, at_most, yes_or_no
 
 from ..clients import OK, Load
 from ..node_faults import delay_syncs, slow_syncs, was_sync_delayed
-from ..report import Measurement, at_most, yes_or_no
 from ..testbed import Row, Testbed
 
 SYNC_DELAY_MS = 150

@@ -3,14 +3,14 @@
 import itertools
 from collections.abc import Iterator
 
-from harness import Node
+from tests.system.harness import Node
+from tests.system.harness.link_faults import Link, cut, delayed, limited, lossy
+from tests.system.harness.report import Measurement, at_most, equal, yes_or_no
+from tests.system.harness.tasks import time_until
 
 from ..clients import OK, Load
 from ..doctor import Finding, collect_findings
-from ..link_faults import Link, cut, delayed, limited, lossy
 from ..rates import RECOVERED
-from ..report import Measurement, at_most, equal, yes_or_no
-from ..tasks import time_until
 from ..testbed import Row, Testbed
 
 ROUND_TRIP = 0.3

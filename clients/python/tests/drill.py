@@ -1,4 +1,4 @@
-"""This client's part in `benches/regions`, which describes its protocol. A second argument selects asyncio."""
+"""This client's part in `tests/system/drills/regions.py`, which describes its protocol. A second argument selects asyncio."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""The Python worker of `scripts/certificate-drill`, which describes the commands. `asyncio` selects `AsyncClient`."""
+"""The Python worker of `tests/system/drills/certificates.py`, which describes the commands. `asyncio` selects `AsyncClient`."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""Puts and gets keys for `clients/cluster`.
+"""Puts and gets keys for `tests/system/clients/cluster.py`.
 
 For each line `PREFIX COUNT` it puts and gets that many keys, and prints `done`. With the argument
 `asyncio` it uses `AsyncClient`. It holds a lock throughout, which must survive the killed node.

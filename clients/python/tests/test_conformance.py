@@ -46,7 +46,7 @@ CASES = {
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> str:
-    """The cluster in KVSTORE_ENDPOINTS, which clients/cluster sets, or else a test server."""
+    """The cluster in KVSTORE_ENDPOINTS, which tests/system/clients/cluster.py sets, or else a test server."""
     return os.environ.get("KVSTORE_ENDPOINTS") or request.getfixturevalue("endpoints")
 
 

@@ -1,4 +1,4 @@
-//! This client's part in `benches/regions`, which describes its protocol.
+//! This client's part in `tests/system/drills/regions.py`, which describes its protocol.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The Rust worker of `scripts/certificate-drill`, which describes the commands.
+//! The Rust worker of `tests/system/drills/certificates.py`, which describes the commands.
 
 #[path = "support/node.rs"]
 mod node;

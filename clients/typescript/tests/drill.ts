@@ -1,4 +1,4 @@
-// This client's part in `benches/regions`, which describes its protocol.
+// This client's part in `tests/system/drills/regions.py`, which describes its protocol.
 
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";

@@ -1,4 +1,4 @@
-// The TypeScript worker of `scripts/certificate-drill`, which describes the commands. Its argument is the transport.
+// The TypeScript worker of `tests/system/drills/certificates.py`, which describes the commands. Its argument is the transport.
 
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";

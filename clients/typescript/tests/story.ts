@@ -1,4 +1,4 @@
-// Puts and gets keys for `clients/cluster`. For each line `PREFIX COUNT` it puts and gets that many
+// Puts and gets keys for `tests/system/clients/cluster.py`. For each line `PREFIX COUNT` it puts and gets that many
 // keys, and prints `done`. It holds a lock throughout, which must survive the killed node.
 
 import assert from "node:assert/strict";

@@ -1,5 +1,5 @@
-//! Changes the shard count of real clusters under load. `scripts/resharding-drill` adds security,
-//! crashes and more data.
+//! Changes the shard count of real clusters under load. `tests/system/drills/resharding.py` adds
+//! security, crashes and more data.
 
 use std::path::PathBuf;
 

@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-import tools
-from harness import free_port, require
-from testbed import Program, Testbed, output
+from tests.etcd.programs import tools
+from tests.etcd.programs.testbed import Program, Testbed, output
+from tests.system.harness import free_port, require
 
 # kubeadm rejects loopback addresses, so it gets addresses that are reserved for documentation, as in the manual.
 EXAMPLE_NETWORK = "192.0.2."

@@ -1,4 +1,4 @@
-// Command objects loads and lists Kubernetes-like objects for benches/etcd, and prints the elapsed seconds.
+// Command objects loads and lists Kubernetes-like objects for benches/etcd.py, and prints the elapsed seconds.
 //
 // etcd's benchmark tool can do neither: its page size is fixed at 10,000 keys, and it writes one value to all keys,
 // which a store that compresses blocks would reduce to almost nothing.

@@ -7,8 +7,8 @@ import socket
 import threading
 from contextlib import suppress
 
-from harness import free_port
-from testbed import Member, Testbed
+from tests.etcd.programs.testbed import Member, Testbed
+from tests.system.harness import free_port
 
 
 class Proxy:

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
 
-from harness import require
-from kubeadm import Machine
-from testbed import Program, execute, expect
+from tests.etcd.programs.kubeadm import Machine
+from tests.etcd.programs.testbed import Program, execute, expect
+from tests.system.harness import require
 
 
 class Runbook:

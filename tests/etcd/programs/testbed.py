@@ -1,4 +1,4 @@
-"""Runs kvstore and etcd clusters, and the programs that use them, on loopback ports. benches/etcd also uses this."""
+"""Runs kvstore and etcd clusters, and the programs that use them, on loopback ports. benches/etcd.py also uses this."""
 
 import http.client
 import json
@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import tools
-from harness import (
+from tests.etcd.programs import tools
+from tests.system.harness import (
     NETWORK_ERRORS,
     PROBE_TIMEOUT,
     SETUP_TIMEOUT,

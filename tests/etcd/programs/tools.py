@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from harness import require
+from tests.system.harness import require
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]

@@ -101,7 +101,7 @@ async fn a_page_can_read_that_the_node_is_overloaded() {
     slow.abort();
 }
 
-/// `scripts/compose-smoke` repeats the main cases behind a container's published port.
+/// `tests/system/deploy/compose-smoke` repeats the main cases behind a container's published port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_browsers_need_a_known_host_name() {
     type Header = (&'static str, &'static str);

@@ -1,4 +1,4 @@
-//! The load generator of `benches/indexes`. It runs one workload against a kvstore node or a
+//! The load generator of `benches/indexes.py`. It runs one workload against a kvstore node or a
 //! PostgreSQL server, and checks every response.
 //!
 //! The only argument is a [`Job`] as JSON. The generator prints one line when the measurement
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Outcome<()> {
-    let argument = std::env::args().nth(1).ok_or("expected a job; run benches/indexes instead")?;
+    let argument = std::env::args().nth(1).ok_or("expected a job; use benches/run indexes")?;
     let job = Arc::new(Job::parse(&argument)?);
 
     // One thread avoids synchronisation, which leaves more CPU for the server.

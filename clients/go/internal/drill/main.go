@@ -1,4 +1,4 @@
-// Command drill is this client's part in benches/regions, which describes its protocol.
+// Command drill is this client's part in tests/system/drills/regions.py, which describes its protocol.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Command renewal is the Go worker of scripts/certificate-drill, which describes the commands.
+// Command renewal is the Go worker of tests/system/drills/certificates.py, which describes the commands.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Command story is what clients/cluster has this client do: for each line "PREFIX COUNT" it puts and gets as many keys, and says "done".
+// Command story is what tests/system/clients/cluster.py has this client do: for each line "PREFIX COUNT" it puts and gets as many keys, and says "done".
 package main
 
 import (

@@ -1,4 +1,4 @@
-{{- /* deploy/kubernetes/statefulset.yaml explains the fields that both files have. check.py keeps them equal. */}}
+{{- /* deploy/kubernetes/statefulset.yaml explains the fields that both files have. tests/system/deploy/helm.py keeps them equal. */}}
 {{- $name := include "kvstore.name" . }}
 {{- $backup := .Values.backup }}
 {{- $probeScheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}

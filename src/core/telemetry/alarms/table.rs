@@ -1,7 +1,7 @@
 //! The definitions of all alarms, and the inputs from which they are evaluated.
 //!
-//! A new alarm needs a row here and a scenario in `deploy/observe/faults.py`. The alarm reference is
-//! generated from this table. Names never change, because Prometheus rules use them.
+//! A new alarm needs a row here and a scenario in `tests/system/drills/alarms.py`. The alarm
+//! reference is generated from this table. Names never change, because Prometheus rules use them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-// Command renewal is the worker of scripts/certificate-drill that uses etcd's client. The script describes the commands.
+// Command renewal is the worker of tests/system/drills/certificates.py that uses etcd's client. The script describes the commands.
 package main
 
 import (

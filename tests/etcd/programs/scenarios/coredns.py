@@ -4,9 +4,9 @@ import json
 import socket
 import struct
 
-import tools
-from harness import PROBE_TIMEOUT, free_port, wait_until
-from testbed import Testbed, expect
+from tests.etcd.programs import tools
+from tests.etcd.programs.testbed import Testbed, expect
+from tests.system.harness import PROBE_TIMEOUT, free_port, wait_until
 
 NO_ERROR = 0
 NAME_ERROR = 3

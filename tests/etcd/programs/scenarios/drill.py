@@ -10,12 +10,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-import kubeadm
-import tools
-from harness import require, wait_until
-from kubeadm import Machine
-from runbook import Runbook
-from testbed import Etcdctl, Program, Testbed, execute, expect, expect_failure, output
+from tests.etcd.programs import kubeadm, tools
+from tests.etcd.programs.kubeadm import Machine
+from tests.etcd.programs.runbook import Runbook
+from tests.etcd.programs.testbed import Etcdctl, Program, Testbed, execute, expect, expect_failure, output
+from tests.system.harness import require, wait_until
 
 MACHINES = 5
 ETCD_PORT = 2379

@@ -3,8 +3,8 @@
 import json
 from base64 import b64decode
 
-from harness import require, wait_until
-from testbed import Cluster, Etcdctl, Testbed, expect, expect_failure
+from tests.etcd.programs.testbed import Cluster, Etcdctl, Testbed, expect, expect_failure
+from tests.system.harness import require, wait_until
 
 
 def run(bed: Testbed) -> None:

@@ -1,7 +1,7 @@
 """Runs ../jetcd/Scenario.java against three nodes."""
 
-import tools
-from testbed import Testbed, expect, output
+from tests.etcd.programs import tools
+from tests.etcd.programs.testbed import Testbed, expect, output
 
 
 def run(bed: Testbed) -> None:

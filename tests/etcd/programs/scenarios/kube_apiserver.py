@@ -5,19 +5,15 @@ which depends on the store's watch and progress notifications. Each check covers
 """
 
 import json
-import sys
 from collections.abc import Iterable
 from typing import Any
 from urllib.parse import urlencode
 
-import tools
-from harness import require, wait_until
-from proxy import Proxy
-from scenarios.migration import Migration, WriteLoad, dry_run
-from testbed import Program, Testbed, execute, expect, expect_failure, output
-
-sys.path.insert(0, str(tools.ROOT / "deploy/kubernetes"))
-from control_plane import ControlPlane  # noqa: E402
+from tests.etcd.programs.proxy import Proxy
+from tests.etcd.programs.scenarios.migration import Migration, WriteLoad, dry_run
+from tests.etcd.programs.testbed import Program, Testbed, execute, expect, expect_failure, output
+from tests.system.deploy.control_plane import ControlPlane
+from tests.system.harness import require, wait_until
 
 KINDS = {"configmaps": "ConfigMap", "secrets": "Secret"}
 NAMESPACE = "shop"

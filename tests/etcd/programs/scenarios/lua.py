@@ -2,9 +2,9 @@
 
 import json
 
-import tools
-from harness import require
-from testbed import Cluster, Testbed, expect, http_request, output
+from tests.etcd.programs import tools
+from tests.etcd.programs.testbed import Cluster, Testbed, expect, http_request, output
+from tests.system.harness import require
 
 SWAPS = 100
 # "counter" in base64.

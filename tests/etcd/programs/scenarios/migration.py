@@ -9,9 +9,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from harness import SETUP_TIMEOUT, require, wait_until
-from proxy import Proxy
-from testbed import Cluster, Etcdctl, Testbed, expect, http_request, output
+from tests.etcd.programs.proxy import Proxy
+from tests.etcd.programs.testbed import Cluster, Etcdctl, Testbed, expect, http_request, output
+from tests.system.harness import SETUP_TIMEOUT, require, wait_until
 
 LOCK_TTL = 30
 LOAD_KEYS = 200

@@ -5,12 +5,12 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-import tools
-from harness import free_port, require, wait_until
-from proxy import Proxy
-from scenarios import migration
-from scenarios.migration import Migration, dump, encode, events, populate
-from testbed import Cluster, Etcdctl, Testbed, expect, expect_failure, http_request, output
+from tests.etcd.programs import tools
+from tests.etcd.programs.proxy import Proxy
+from tests.etcd.programs.scenarios import migration
+from tests.etcd.programs.scenarios.migration import Migration, dump, encode, events, populate
+from tests.etcd.programs.testbed import Cluster, Etcdctl, Testbed, expect, expect_failure, http_request, output
+from tests.system.harness import free_port, require, wait_until
 
 COMPACTED = "required revision has been compacted"
 DENIED = "permission denied"

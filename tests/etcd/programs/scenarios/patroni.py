@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import tools
-from harness import free_port, wait_until
-from testbed import Cluster, Testbed, execute, expect, http_request, output
+from tests.etcd.programs import tools
+from tests.etcd.programs.testbed import Cluster, Testbed, execute, expect, http_request, output
+from tests.system.harness import free_port, wait_until
 
 LEADER_KEY = "/service/shop/leader"
 # Patroni's minimum TTL is 20 s, and it requires loop_wait + 2 * retry_timeout <= ttl.

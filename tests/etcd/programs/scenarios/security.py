@@ -1,7 +1,7 @@
 """etcdctl against a node with TLS, tokens, client certificates and a role."""
 
-import tools
-from testbed import Etcdctl, Testbed, expect, expect_failure, output
+from tests.etcd.programs import tools
+from tests.etcd.programs.testbed import Etcdctl, Testbed, expect, expect_failure, output
 
 DENIED = "etcdserver: permission denied"
 

@@ -3,9 +3,9 @@
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-import tools
-from harness import free_port, wait_until
-from testbed import Testbed, http_request
+from tests.etcd.programs import tools
+from tests.etcd.programs.testbed import Testbed, http_request
+from tests.system.harness import free_port, wait_until
 
 RULE = "traefik/http/routers/shop/rule"
 SERVER = "traefik/http/services/shop/loadbalancer/servers/0/url"

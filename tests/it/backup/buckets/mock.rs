@@ -1,5 +1,6 @@
 //! An object store and metadata server on loopback, with the parts of the S3, Google Cloud Storage
-//! and Azure APIs that small backups use. `scripts/backup-buckets` covers multipart uploads.
+//! and Azure APIs that small backups use. `tests/system/drills/backup_buckets.py` covers
+//! multipart uploads.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;

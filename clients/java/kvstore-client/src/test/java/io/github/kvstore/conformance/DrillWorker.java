@@ -12,7 +12,7 @@ import java.util.Scanner;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** This client's part in benches/regions, which describes its protocol. */
+/** This client's part in tests/system/drills/regions.py, which describes its protocol. */
 final class DrillWorker {
   private DrillWorker() {}
 

@@ -16,7 +16,7 @@ import java.util.Scanner;
 import java.util.concurrent.CompletableFuture;
 import java.util.stream.IntStream;
 
-/** The Java worker of scripts/certificate-drill, which describes the commands. */
+/** The Java worker of tests/system/drills/certificates.py, which describes the commands. */
 final class RenewalWorker {
   private static final String KEY = "java/value";
   private static final int PIPELINED_PUTS = 20;

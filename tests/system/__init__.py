@@ -1,0 +1,1 @@
+"""The system tests, which run real nodes. See tests/README.md."""

@@ -1,0 +1,1 @@
+"""Tests of the client libraries and the APIs against real nodes."""

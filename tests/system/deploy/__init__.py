@@ -1,0 +1,1 @@
+"""Tests of the files in deploy/, and of the image and packages."""

@@ -1,0 +1,1 @@
+"""Tests and generators of the manual."""

@@ -1,0 +1,1 @@
+"""Scenarios that run nodes under load and faults."""
