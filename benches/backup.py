@@ -17,7 +17,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -29,7 +28,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, Node, cluster
 
 START_SECONDS_MAX = 60
 VALUE_BYTES = 1_000
@@ -40,41 +39,12 @@ PAUSE_SECONDS = 2
 
 
 class Cluster:
-    """Nodes on this machine, on free ports."""
+    """The commands and measurements of running nodes."""
 
-    def __init__(self, options: argparse.Namespace, directory: Path, count: int, *settings: str) -> None:
+    def __init__(self, options: argparse.Namespace, nodes: list[Node]) -> None:
         self.options = options
-        ports = free_ports(2 * count)
-        members = ",".join(f"n{n}=127.0.0.1:{ports[n]}" for n in range(count))
-        self.grpc = [f"http://127.0.0.1:{port}" for port in ports[:count]]
-        self.http = [f"http://127.0.0.1:{port}" for port in ports[count:]]
-        self.processes = []
-        for number in range(count):
-            home = directory / f"n{number}"
-            home.mkdir(parents=True)
-            given = {
-                "server.port": ports[count + number],
-                "kvstore.grpc.port": ports[number],
-                "kvstore.node.id": f"n{number}",
-                "kvstore.storage.data-dir": home / "data",
-            }
-            if count > 1:
-                given["kvstore.cluster.members"] = members
-            command = [options.kvstore, "serve"]
-            for setting in [f"{key}={value}" for key, value in given.items()] + list(settings):
-                command += ["--set", setting]
-            with open(home / "log", "w", encoding="utf-8") as log:
-                self.processes.append(
-                    subprocess.Popen(command, cwd=home, stdout=log, stderr=log, start_new_session=True)
-                )
-        for address in self.grpc:
-            deadline = time.monotonic() + START_SECONDS_MAX
-            while subprocess.run(
-                [options.kvstore, "health", "--endpoint", address], capture_output=True, check=False
-            ).returncode:
-                if time.monotonic() > deadline:
-                    sys.exit(f"{address} does not become ready: see {directory}")
-                time.sleep(0.1)
+        self.grpc = [node.grpc_url for node in nodes]
+        self.http = [node.http_url for node in nodes]
 
     def run(self, *arguments: str) -> str:
         """Runs a command against the cluster, and returns what it prints."""
@@ -112,33 +82,11 @@ class Cluster:
                 counts[float(bound)] = counts.get(float(bound), 0) + int(count)
         return sorted(counts.items())
 
-    def stop(self) -> None:
-        """Ends the nodes."""
-        for process in self.processes:
-            process.terminate()
-        for process in self.processes:
-            process.wait()
-
-
-def free_ports(count: int) -> list[int]:
-    """Returns ports that were free a moment ago."""
-    sockets = [socket.socket() for _ in range(count)]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
-    return ports
-
 
 @contextmanager
-def cluster(options: argparse.Namespace, directory: Path, count: int, *settings: str) -> Iterator[Cluster]:
-    """Runs a cluster, and stops it."""
-    made = Cluster(options, directory, count, *settings)
-    try:
-        yield made
-    finally:
-        made.stop()
+def running(options: argparse.Namespace, directory: Path, count: int, *settings: str) -> Iterator[Cluster]:
+    with cluster(options.kvstore, count, settings, directory, START_SECONDS_MAX) as nodes:
+        yield Cluster(options, nodes)
 
 
 def timed(work: Callable[[], object]) -> float:
@@ -196,7 +144,7 @@ def main() -> None:
         documents = directory / "documents.ndjson"
         write_documents(documents, options.documents)
         settings = ["kvstore.hash-ring.split-at-start=true", f"kvstore.backup.rate={options.rate}"]
-        with cluster(options, directory / "many", 3, *settings) as many:
+        with running(options, directory, 3, *settings) as many:
             many.run("batch", str(documents))
             # Flushes and compactions of the documents belong to no figure.
             many.puts(options.seconds / 2)
@@ -224,9 +172,9 @@ def main() -> None:
             count = held[-1][1]
             bound = next(bound for bound, upto in held if upto >= 0.99 * count)
             say(f"99 % of {count} holds of a shard, at most", 1e3 * bound, " ms", 50, least=False)
-        with cluster(options, directory / "one", 1) as one:
+        with running(options, directory, 1) as one:
             stored = timed(lambda: one.run("batch", str(documents)))
-        with cluster(options, directory / "other", 1) as other:
+        with running(options, directory, 1) as other:
             restored = timed(lambda: other.run("backup", "restore", str(backups)))
         print(f"restore: {restored:.1f} s; kvstore batch: {stored:.1f} s")
         say("restore, times the speed of batch", stored / restored, "", 0.5, least=True)

@@ -22,13 +22,11 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, free_port, require, wait_until
 
 VALUE_BYTES = 100
 WARM_UP_SECONDS = 0.5
 START_SECONDS_MAX = 30
-# Ports below those that the system gives to outgoing connections.
-PORTS = range(21_000, 32_000)
 IN_MEMORY = ("tmpfs", "ramfs")
 REDIS = "Redis"
 
@@ -126,30 +124,14 @@ def measure_redis(options: argparse.Namespace, row: Row, port: int, server: int)
 
 def wait_for(port: int, server: subprocess.Popen[bytes]) -> None:
     """Waits until the server serves commands. It accepts connections while it is still loading."""
-    deadline = time.monotonic() + START_SECONDS_MAX
-    while server.poll() is None and time.monotonic() < deadline:
-        try:
-            with socket.create_connection(("127.0.0.1", port), START_SECONDS_MAX) as connection:
-                connection.sendall(b"INFO persistence\r\n")
-                if b"\nloading:0" in connection.recv(4096):
-                    return
-        except ConnectionRefusedError:
-            pass
-        time.sleep(0.01)
-    sys.exit(f"redis-server did not start on port {port}; its status is {server.poll()}")
 
+    def has_loaded() -> bool:
+        require(server.poll() is None, f"redis-server exited with status {server.returncode}")
+        with socket.create_connection(("127.0.0.1", port), START_SECONDS_MAX) as connection:
+            connection.sendall(b"INFO persistence\r\n")
+            return b"\nloading:0" in connection.recv(4096)
 
-def free_port() -> int:
-    """Returns a port of the loopback address on which nobody listens."""
-    for port in PORTS:
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-                return port
-            except OSError:
-                continue
-    sys.exit(f"no free port from {PORTS.start} to {PORTS.stop - 1}")
+    wait_until(f"redis-server serves port {port}", has_loaded, START_SECONDS_MAX, 0.01, retry_on=(ConnectionRefusedError,))
 
 
 def cpu_seconds(pid: int) -> float:

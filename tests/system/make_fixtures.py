@@ -14,7 +14,6 @@ From release 0.6.0 on, NAME-features.tar.gz has an encrypted node with history a
 
 import json
 import os
-import socket
 import subprocess
 import sys
 import tarfile
@@ -22,21 +21,12 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, free_ports
 
 # So few shards, and memtables so small, that tables, logs and several levels are there.
 SETTINGS = {"kvstore.hash-ring.shards": "2", "kvstore.storage.memtable.max-size": "64KB", "kvstore.raft.snapshot-log-size": "32KB"}
 TTL = 20 * 365 * 24 * 3600
 DEADLINE = 60.0
-
-
-def free_ports(count: int) -> list[int]:
-    """Returns ports that nobody listens on at this moment."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [taken.getsockname()[1] for taken in sockets]
-    for taken in sockets:
-        taken.close()
-    return ports
 
 
 def supports_version_2(program: str) -> bool:

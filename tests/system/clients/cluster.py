@@ -24,22 +24,17 @@ the suite, and with a certificate in the scenario. `--secured all` does all of t
 
 import argparse
 import contextlib
-import http.client
 import json
 import os
 import pathlib
 import shutil
-import signal
-import socket
-import ssl
 import subprocess
-import sys
 import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.system.harness import ROOT
+from tests.system.harness import NETWORK_ERRORS, ROOT, Node, client_tls, logs_on_failure, serve_command, wait_until
 
 CLIENTS = ROOT / "clients"
 PYTHON = str(CLIENTS / "python/.venv/test/bin/python")
@@ -99,57 +94,15 @@ def secure(program, home):
 
 def until(what, reached):
     """Returns the first result of `reached` that is not empty."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while True:
-        # A node that is starting, or dead, or does not serve yet.
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            result = reached()
-            if result:
-                return result
-        if time.monotonic() > deadline:
-            raise SystemExit(f"not within {PATIENCE_SECONDS} s: {what}")
-        time.sleep(0.05)
+    # A node that is starting, or dead, or does not serve yet, causes a network error.
+    return wait_until(what, reached, PATIENCE_SECONDS, 0.05, retry_on=NETWORK_ERRORS)
 
 
-class Node:
-    """One process, and what it says over REST."""
-
-    name: str
-
-    def __init__(self, program, home, security, number, ports, members):
-        self.program, self.security = program, security
-        self.name = f"n{number}"
-        self.grpc, self.http = ports
-        self.log = pathlib.Path(home, f"{self.name}.log")
-        self.environment = {
-            **os.environ,
-            "NODE_ID": self.name,
-            "SERVER_PORT": str(self.http),
-            "KVSTORE_GRPC_PORT": str(self.grpc),
-            "KVSTORE_STORAGE_DATADIR": str(pathlib.Path(home, self.name)),
-            "KVSTORE_HASHRING_SHARDS": str(SHARDS),
-            "KVSTORE_HASHRING_SPLITATSTART": "true",
-            "KVSTORE_CLUSTER_MEMBERS": members,
-            "KVSTORE_SECURITY_DIR": str(security / self.name) if security else "",
-        }
-        self.start()
-
-    def start(self):
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(
-                [self.program, "serve"], cwd=self.log.parent, env=self.environment, stdout=log, stderr=log
-            )
-
-    def connection(self):
-        if not self.security:
-            return http.client.HTTPConnection("127.0.0.1", self.http, timeout=PATIENCE_SECONDS)
-        admin = self.security / "admin"
-        context = ssl.create_default_context(cafile=admin / "ca.crt")
-        context.load_cert_chain(admin / "tls.crt", admin / "tls.key")
-        return http.client.HTTPSConnection("127.0.0.1", self.http, timeout=PATIENCE_SECONDS, context=context)
+class Member(Node):
+    """One node, and what it says over REST."""
 
     def ask(self, path):
-        connection = self.connection()
+        connection = self.connect(PATIENCE_SECONDS)
         try:
             connection.request("GET", path)
             answer = connection.getresponse()
@@ -167,24 +120,25 @@ class Node:
 class Cluster:
     """Three nodes."""
 
-    def __init__(self, program, home, security):
-        # Nodes cannot pick the ports that others must know: those that were free a moment ago.
-        with contextlib.ExitStack() as stack:
-            taken = [stack.enter_context(socket.socket()) for _ in range(2 * NODES)]
-            for each in taken:
-                each.bind(("127.0.0.1", 0))
-            ports = [each.getsockname()[1] for each in taken]
-        pairs = list(zip(ports[::2], ports[1::2]))
-        members = ",".join(f"n{number}=127.0.0.1:{grpc}" for number, (grpc, _) in enumerate(pairs, 1))
-        self.nodes = [Node(program, home, security, number, pair, members) for number, pair in enumerate(pairs, 1)]
-        scheme = "https" if security else "http"
+    def __init__(self, program, home, security, stack):
+        self.program, self.security, self.stack = program, security, stack
+        self.nodes = [Member(f"n{number}", pathlib.Path(home), pathlib.Path(home)) for number in range(1, NODES + 1)]
+        for node in self.nodes:
+            node.tls = client_tls(security / "admin") if security else None
+            self.start(node)
         #: Tells clients where the nodes are, and how to get in.
         self.environment = {
             **os.environ,
-            "KVSTORE_ENDPOINTS": ",".join(f"{scheme}://127.0.0.1:{node.grpc}" for node in self.nodes),
-            "KVSTORE_HTTP": f"{scheme}://127.0.0.1:{self.nodes[0].http}",
+            "KVSTORE_ENDPOINTS": ",".join(node.grpc_url for node in self.nodes),
+            "KVSTORE_HTTP": self.nodes[0].http_url,
             "KVSTORE_SECURITY_DIR": str(security / "admin") if security else "",
         }
+
+    def start(self, node):
+        settings = [f"kvstore.hash-ring.shards={SHARDS}", "kvstore.hash-ring.split-at-start=true"]
+        if self.security:
+            settings.append(f"kvstore.security.dir={self.security / node.name}")
+        node.start(serve_command(self.program, node, self.nodes, settings), self.stack)
 
     def login(self, program, security, admin):
         """Returns the environment of clients that show a token. Unless `admin` is true, their user may only read and write keys."""
@@ -231,15 +185,6 @@ class Cluster:
             keys = sum(shard["keys"] for shard in stats["shards"] if shard.get("shard", 0) in leads[node.name])
             seen[node.name] = (stats["operations"]["put"], keys, stats["operations"]["get"])
         return seen
-
-    def stop(self):
-        for node in self.alive():
-            node.process.send_signal(signal.SIGTERM)
-        for node in self.nodes:
-            try:
-                node.process.wait(PATIENCE_SECONDS)
-            except subprocess.TimeoutExpired:
-                node.process.kill()
 
 
 class Client:
@@ -327,7 +272,7 @@ def conform(environment, languages, say, whole):
         say(f"{name} passes the conformance suite" if whole else f"{name} passes a part of the conformance suite")
 
 
-def kill_under_load(victim: Node, clients: list[Client]) -> dict[str, float]:
+def kill_under_load(victim: Member, clients: list[Client]) -> dict[str, float]:
     """Kills a node while all clients write. Returns each client's longest write gap, in seconds."""
     before = victim.operations()
     killed = threading.Event()
@@ -365,7 +310,7 @@ def tell(cluster, clients, say, whole, benchmark):
         return
 
     all_straight("the two that are left")
-    victim.start()
+    cluster.start(victim)
     cluster.settled()
     all_straight("all three again")
     for client in clients:
@@ -380,23 +325,19 @@ def main(program, home, security, languages, whole, benchmark):
 
     suites = [] if benchmark else languages
     stories = [name for name in STORIES if name.partition("-")[0] in languages]
-    cluster, clients = Cluster(program, home, security), []
-    try:
+    with contextlib.ExitStack() as stack:
+        cluster = Cluster(program, home, security, stack)
+        stack.enter_context(logs_on_failure(cluster.nodes))
         cluster.settled()
         say("three nodes serve")
         # The whole suite manages indexes, which needs an administrator.
         environment = cluster.login(program, security, admin=whole) if security else cluster.environment
         conform(environment, suites, say, whole)
-        clients.extend(Client(name, cluster) for name in stories)
+        clients = []
+        for name in stories:
+            clients.append(Client(name, cluster))
+            stack.callback(clients[-1].process.kill)
         tell(cluster, clients, say, whole, benchmark)
-    except BaseException:
-        for node in cluster.nodes:
-            print(f"{node.name}:", *node.log.read_text().splitlines()[-10:], sep="\n  ", file=sys.stderr)
-        raise
-    finally:
-        for client in clients:
-            client.process.kill()
-        cluster.stop()
     print(f"{len(suites) + len(stories)} passed, 0 failed")
 
 

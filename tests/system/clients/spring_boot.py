@@ -9,18 +9,17 @@ import http.client
 import json
 import os
 import re
-import socket
+import signal
 import subprocess
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, Node, cluster, wait_until
 
 EXAMPLE = ROOT / "examples/spring-boot"
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
@@ -35,13 +34,7 @@ def expect(what: str, actual: object, expected: object) -> None:
 
 
 def until[T](what: str, poll: Callable[[], T | None]) -> T:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            if result := poll():
-                return result
-        time.sleep(0.1)
-    raise TimeoutError(f"timed out waiting for {what}")
+    return wait_until(what, poll, TIMEOUT_SECONDS, 0.1, retry_on=(OSError,))
 
 
 class Browser:
@@ -83,36 +76,13 @@ def running(log: Path, command: list[str]) -> Iterator[subprocess.Popen[bytes]]:
         process.wait()
 
 
-class Cluster:
-    def __init__(self, program: Path, home: Path, stack: contextlib.ExitStack) -> None:
-        with contextlib.ExitStack() as held:
-            ports = [held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(6)]
-        grpc, self.http = ports[:3], ports[3:]
-        self.endpoints = ",".join(f"127.0.0.1:{port}" for port in grpc)
-        members = ",".join(f"n{i}=127.0.0.1:{port}" for i, port in enumerate(grpc))
-        self.nodes = []
-        for i in range(3):
-            settings = [
-                f"server.port={self.http[i]}",
-                f"kvstore.grpc.port={grpc[i]}",
-                f"kvstore.node.id=n{i}",
-                f"kvstore.storage.data-dir=n{i}",
-                f"kvstore.cluster.members={members}",
-            ]
-            command = [str(program), "serve", *(f"--set={setting}" for setting in settings)]
-            self.nodes.append(stack.enter_context(running(home / f"n{i}.log", command)))
-        for port in self.http:
-            until("a ready node", lambda: Browser().send(port, "/actuator/health/readiness"))
+def kill_leader(nodes: list[Node]) -> None:
+    def leader() -> Node | None:
+        alive = [node for node in nodes if node.process.poll() is None]
+        index = Browser().get(alive[0].http_port, "/api/v1/ring")["placements"][0].get("leader")
+        return nodes[index] if index is not None and nodes[index] in alive else None
 
-    def kill_leader(self) -> None:
-        def leader() -> subprocess.Popen[bytes] | None:
-            port = next(port for port, node in zip(self.http, self.nodes) if node.poll() is None)
-            index = Browser().get(port, "/api/v1/ring")["placements"][0].get("leader")
-            return self.nodes[index] if index is not None and self.nodes[index].poll() is None else None
-
-        node = until("a leader", leader)
-        node.kill()
-        node.wait()
+    until("a node leads", leader).stop(signal.SIGKILL)
 
 
 def shop_port(log: Path, process: subprocess.Popen[bytes]) -> int:
@@ -121,10 +91,10 @@ def shop_port(log: Path, process: subprocess.Popen[bytes]) -> int:
             raise AssertionError("the shop failed to start")
         return re.search(r"started on port (\d+) ", log.read_text())
 
-    return int(until("the shop", started)[1])
+    return int(until("the shop has started", started)[1])
 
 
-def shop_during_failover(cluster: Cluster, browser: Browser, ports: list[int], csrf: str) -> list[str]:
+def shop_during_failover(nodes: list[Node], browser: Browser, ports: list[int], csrf: str) -> list[str]:
     """Restocks and fills the cart from four threads while the leader is killed. Returns the cart's items."""
     items: list[str] = []
     stop = threading.Event()
@@ -141,11 +111,11 @@ def shop_during_failover(cluster: Cluster, browser: Browser, ports: list[int], c
 
         def progress() -> None:
             target = len(items) + 20
-            until("20 more items", lambda: len(items) >= target or any(worker.done() for worker in workers))
+            until("the cart has 20 more items", lambda: len(items) >= target or any(worker.done() for worker in workers))
 
         try:
             progress()
-            cluster.kill_leader()
+            kill_leader(nodes)
             progress()
         finally:
             stop.set()
@@ -154,7 +124,7 @@ def shop_during_failover(cluster: Cluster, browser: Browser, ports: list[int], c
     return sorted(items)
 
 
-def check_shop(cluster: Cluster, first: int, second: int) -> None:
+def check_shop(nodes: list[Node], first: int, second: int) -> None:
     browser = Browser()
     token = re.findall(r'name="_csrf"[^>]*value="([^"]+)"', browser.send(first, "/login"))[0]
     anonymous = browser.cookie
@@ -165,7 +135,7 @@ def check_shop(cluster: Cluster, first: int, second: int) -> None:
     expect("the other instance accepts the login", browser.get(first, "/products"), [])
 
     csrf = "_csrf=" + browser.send(first, "/csrf")
-    items = shop_during_failover(cluster, browser, [first, second], csrf)
+    items = shop_during_failover(nodes, browser, [first, second], csrf)
     expect("the session keeps every item", [item["name"] for item in browser.get(first, "/cart")], items)
     products = [{"name": "tea", "stock": len(items)}]
     expect("the lock prevents lost updates", browser.get(first, "/products"), products)
@@ -185,7 +155,7 @@ def check_shop(cluster: Cluster, first: int, second: int) -> None:
         return str(Browser().get(first, "/actuator/health", status)["components"]["kvstore"]["status"])
 
     expect("health with two nodes", health(200), "UP")
-    cluster.kill_leader()
+    kill_leader(nodes)
     expect("health without a quorum", health(503), "DOWN")
 
 
@@ -212,8 +182,8 @@ def main() -> None:
 
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        cluster = Cluster(program, home, stack)
-        endpoints = f"--kvstore.endpoints={cluster.endpoints}"
+        nodes = stack.enter_context(cluster(str(program), 3, timeout=TIMEOUT_SECONDS))
+        endpoints = "--kvstore.endpoints=" + ",".join(f"{node.host}:{node.peer_port}" for node in nodes)
 
         log = home / "minimal.log"
         with running(log, [*JAVA, "-jar", str(EXAMPLE / "minimal/target/minimal-1.0.jar"), endpoints]) as minimal:
@@ -228,7 +198,7 @@ def main() -> None:
         jar = EXAMPLE / "target/shop-1.0.jar"
         command = [*JAVA, "-jar", str(jar), endpoints, "--server.port=0", "--kvstore.timeout=10s"]
         shops = {log: stack.enter_context(running(log, command)) for log in (home / "shop1.log", home / "shop2.log")}
-        check_shop(cluster, *(shop_port(log, process) for log, process in shops.items()))
+        check_shop(nodes, *(shop_port(log, process) for log, process in shops.items()))
     print("4 passed, 0 failed")
 
 

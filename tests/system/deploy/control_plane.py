@@ -10,38 +10,28 @@ and their volume claims. tests/system/deploy/scenarios tests what runs inside th
 # mypy: no-warn-return-any
 
 import contextlib
+import functools
 import json
 import os
 import re
 import secrets
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.system.harness import ROOT
+from tests.system import harness
+from tests.system.harness import ROOT, free_ports
 
 # The last release whose manifests set `replicas` and deleted volumes on scale-down.
 OLD_RELEASE = "1ecc62f"
 UPGRADE_HEADING = "## Upgrading manifests that set replicas"
 TIMEOUT_SECONDS = 120
 
-
-def wait_until(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.1)
-
-
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+wait_until = functools.partial(harness.wait_until, timeout=TIMEOUT_SECONDS, interval=0.1)
 
 
 class ControlPlane:

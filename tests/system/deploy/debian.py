@@ -13,9 +13,8 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, wait_until
 
 START_SECONDS = 20
 DATA = "/var/lib/kvstore"
@@ -77,10 +76,8 @@ def a_node_runs(machine: Machine) -> None:
             ["chroot", machine.root, "setpriv", f"--reuid={unit['User']}", f"--regid={unit['User']}", "--clear-groups", "sh", "-c", command],
             stdout=file, stderr=file,
         )
-    deadline = time.monotonic() + START_SECONDS
-    while " ready " not in log.read_text():
-        assert node.poll() is None and time.monotonic() < deadline, log.read_text()
-        time.sleep(0.05)
+    wait_until(lambda: f"the node is ready:\n{log.read_text()}", lambda: " ready " in log.read_text() or node.poll() is not None, START_SECONDS, 0.05)
+    assert node.poll() is None, log.read_text()
     node.send_signal(signal.SIGTERM)
     assert node.wait(START_SECONDS) == 0, log.read_text()
 

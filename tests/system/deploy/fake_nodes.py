@@ -133,19 +133,3 @@ def reason(answer: tuple[int, bytes]) -> tuple[int, str | bytes]:
         return status, json.loads(body)["details"][0]["reason"]
     except ValueError:
         return status, body
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that were free a moment ago, for programs that cannot pick their own."""
-    sockets = [socket.socket() for _ in range(count)]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
-    return ports
-
-
-def listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0

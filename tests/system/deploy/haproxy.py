@@ -20,11 +20,9 @@ from tests.system.deploy.fake_nodes import (
     Node,
     ask,
     ask_together,
-    free_ports,
-    listens,
     reason,
 )
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, free_ports, listens, require, wait_until
 
 CONFIGURATION = ROOT / "deploy/haproxy/haproxy.cfg"
 # Rounds enough for every node to be first in turn.
@@ -51,12 +49,15 @@ class Front:
         own.write_text(text, encoding="utf-8")
         self.log = open(pathlib.Path(self.directory.name, "log"), "w+", encoding="utf-8")
         self.haproxy = subprocess.Popen(["haproxy", "-db", "-f", own], stderr=self.log, stdout=self.log)
-        deadline = time.monotonic() + START_SECONDS
-        while not (listens(self.http) and listens(self.grpc)):
-            if self.haproxy.poll() is not None or time.monotonic() > deadline:
-                self.log.seek(0)
-                sys.exit(f"HAProxy does not start:\n{self.log.read()}")
-            time.sleep(0.02)
+
+        def has_started() -> bool:
+            require(self.haproxy.poll() is None, f"HAProxy exited:\n{log()}")
+            return listens(self.http) and listens(self.grpc)
+
+        def log() -> str:
+            return pathlib.Path(self.log.name).read_text(encoding="utf-8")
+
+        wait_until(lambda: f"HAProxy listens:\n{log()}", has_started, START_SECONDS, 0.02)
         return self
 
     def __exit__(self, *_: object) -> None:

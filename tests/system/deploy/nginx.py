@@ -25,11 +25,9 @@ from tests.system.deploy.fake_nodes import (
     Node,
     ask,
     ask_together,
-    free_ports,
-    listens,
     reason,
 )
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, free_ports, listens, require, wait_until
 
 CONFIGURATION = ROOT / "deploy/nginx/nginx.conf"
 KEYS = ROOT / "internal/config/src/table/serving.rs"
@@ -62,12 +60,15 @@ class Front:
         # With root's rights the workers would become another user, who may not write to the directory.
         options = "daemon off; user root;"
         self.nginx = subprocess.Popen(["nginx", "-c", own, "-e", "stderr", "-g", options], stderr=self.log)
-        deadline = time.monotonic() + START_SECONDS
-        while not (listens(self.http) and listens(self.grpc)):
-            if self.nginx.poll() is not None or time.monotonic() > deadline:
-                self.log.seek(0)
-                sys.exit(f"nginx does not start:\n{self.log.read()}")
-            time.sleep(0.02)
+
+        def has_started() -> bool:
+            require(self.nginx.poll() is None, f"nginx exited:\n{log()}")
+            return listens(self.http) and listens(self.grpc)
+
+        def log() -> str:
+            return pathlib.Path(self.log.name).read_text(encoding="utf-8")
+
+        wait_until(lambda: f"nginx listens:\n{log()}", has_started, START_SECONDS, 0.02)
         return self
 
     def __exit__(self, *_):

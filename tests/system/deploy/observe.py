@@ -16,12 +16,11 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.parse
-from collections.abc import Callable
 
-from tests.system.deploy.fake_nodes import ANSWER_SECONDS, ask, free_ports
-from tests.system.harness import ROOT
+from tests.system import harness
+from tests.system.deploy.fake_nodes import ANSWER_SECONDS, ask
+from tests.system.harness import NETWORK_ERRORS, ROOT, Node, free_port
 
 OBSERVE = ROOT / "deploy/observe"
 RULE_TESTS = pathlib.Path(__file__).with_name("alerts.test.yml")
@@ -35,36 +34,11 @@ VARIABLES = {"$cluster": "kvstore", "$node": ".*", "$__rate_interval": "1m"}
 
 
 class Cluster:
-    """Three nodes on this machine."""
+    """The requests to three running nodes."""
 
-    def __init__(self, program: pathlib.Path, directory: pathlib.Path) -> None:
-        ports = free_ports(2 * NODES)
-        self.http, grpc = ports[:NODES], ports[NODES:]
-        self.schedule: list[str | pathlib.Path] = [program, "backup", "schedule", "--every", "1h", "--endpoint", f"http://127.0.0.1:{grpc[0]}"]
-        names = [f"n{number}" for number in range(1, NODES + 1)]
-        members = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(names, grpc, strict=True))
-        self.running, self.logs = [], []
-        for name, http_port, grpc_port in zip(names, self.http, grpc, strict=True):
-            log = directory / f"{name}.log"
-            self.logs.append(log)
-            environment = {"PATH": os.environ["PATH"], "NODE_ID": name, "KVSTORE_CLUSTER_MEMBERS": members}
-            environment["KVSTORE_BACKUP_URL"] = str(directory / "backups")
-            command: list[str | pathlib.Path] = [program, "serve", "--port", str(http_port), "--grpc-port", str(grpc_port), "--data-dir", directory / name]
-            with open(log, "w", encoding="utf-8") as output:
-                self.running.append(subprocess.Popen(command, cwd=directory, env=environment, stdout=output, stderr=output))
-
-    def __enter__(self) -> Cluster:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for node in self.running:
-            node.terminate()
-        for node in self.running:
-            node.wait()
-
-    def wait(self) -> None:
-        for port, log in zip(self.http, self.logs, strict=True):
-            wait_until(lambda: answers(port, "/actuator/health/readiness"), lambda: f"a node is not ready:\n{log.read_text()}")
+    def __init__(self, program: pathlib.Path, nodes: list[Node]) -> None:
+        self.http = [node.http_port for node in nodes]
+        self.schedule: list[str | pathlib.Path] = [program, "backup", "schedule", "--every", "1h", "--endpoint", nodes[0].grpc_url]
 
     def use(self) -> None:
         """One call of each kind, at each node, and a refused one."""
@@ -80,20 +54,6 @@ class Cluster:
         """The names of all samples."""
         pages = [ask(port, "GET", "/actuator/prometheus")[1].decode() for port in self.http]
         return {re.split(r"\W", line)[0] for page in pages for line in page.splitlines() if line and line[0] != "#"}
-
-
-def answers(port: int, path: str) -> bool:
-    try:
-        return ask(port, "GET", path)[0] == 200
-    except (OSError, http.client.HTTPException):
-        return False
-
-
-def wait_until(holds: Callable[[], bool], why: Callable[[], str]) -> None:
-    deadline = time.monotonic() + START_SECONDS
-    while not holds():
-        assert time.monotonic() < deadline, why()
-        time.sleep(0.1)
 
 
 def expressions() -> dict[str, str]:
@@ -140,7 +100,7 @@ class Prometheus:
             text = text.replace(f"kv-store-node{number}:8080", f"127.0.0.1:{port}")
         text = re.sub(r"(scrape|evaluation)_interval: \w+", rf"\1_interval: {SCRAPE_SECONDS}s", text)
         (directory / "prometheus.yml").write_text(text, encoding="utf-8")
-        [self.port] = free_ports(1)
+        self.port = free_port()
         self.log = directory / "prometheus.log"
         options = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/series", f"--web.listen-address=127.0.0.1:{self.port}"]
         with open(self.log, "w", encoding="utf-8") as output:
@@ -154,7 +114,10 @@ class Prometheus:
         self.running.wait()
 
     def wait(self) -> None:
-        wait_until(lambda: answers(self.port, "/-/ready"), lambda: f"Prometheus is not ready:\n{self.log.read_text()}")
+        def is_ready() -> bool:
+            return ask(self.port, "GET", "/-/ready")[0] == 200
+
+        harness.wait_until(lambda: f"Prometheus is ready:\n{self.log.read_text()}", is_ready, START_SECONDS, 0.1, NETWORK_ERRORS)
 
     def get(self, path: str) -> dict:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=ANSWER_SECONDS)
@@ -177,12 +140,12 @@ def every_expression_is_evaluated(cluster: Cluster, directory: pathlib.Path) -> 
             cluster.use()
             return len(prometheus.ask(f"sum_over_time(up[1m]) >= {SCRAPES}")) == NODES
 
-        wait_until(has_scraped, lambda: f"the nodes are not scraped: {prometheus.ask('up')}")
+        harness.wait_until(lambda: f"the nodes are scraped: {prometheus.ask('up')}", has_scraped, START_SECONDS, 0.1)
 
         def silent() -> list[str]:
             return [name for name, expression in expressions().items() if name.startswith("panel") and not prometheus.ask(expression)]
 
-        wait_until(lambda: not silent(), lambda: f"these have no data: {silent()}")
+        harness.wait_until(lambda: f"these panels have data: {silent()}", lambda: not silent(), START_SECONDS, 0.1)
         groups = prometheus.get("/api/v1/rules")["groups"]
         broken = [rule["name"] for group in groups for rule in group["rules"] if rule["health"] == "err"]
         assert groups and not broken, broken
@@ -196,8 +159,11 @@ def main() -> None:
     if "promtool" not in missing:
         rules_pass_their_tests()
         print("passed: rules_pass_their_tests")
-    with tempfile.TemporaryDirectory() as directory, Cluster(program, pathlib.Path(directory)) as cluster:
-        cluster.wait()
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        harness.cluster(str(program), NODES, [f"kvstore.backup.url={directory}/backups"], timeout=START_SECONDS) as nodes,
+    ):
+        cluster = Cluster(program, nodes)
         cluster.use()
         nodes_export_what_is_named(cluster)
         print("passed: nodes_export_what_is_named")

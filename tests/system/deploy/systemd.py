@@ -14,9 +14,8 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 
-from tests.system.harness import ROOT
+from tests.system.harness import ROOT, wait_until
 
 UNIT = ROOT / "deploy/systemd/kvstore.service"
 EXAMPLE = UNIT.with_name("application.yml")
@@ -95,10 +94,8 @@ def the_program_does_what_the_unit_expects(text: str, program: pathlib.Path, dir
 
 def wait_for(log: str, word: str) -> None:
     """Waits until the log holds `word`."""
-    deadline = time.monotonic() + START_SECONDS
-    while word not in (text := pathlib.Path(log).read_text(encoding="utf-8")):
-        assert time.monotonic() < deadline, f"the log does not hold {word!r}:\n{text}"
-        time.sleep(0.02)
+    path = pathlib.Path(log)
+    wait_until(lambda: f"the log holds {word!r}:\n{path.read_text()}", lambda: word in path.read_text(), START_SECONDS, 0.02)
 
 
 def main() -> None:

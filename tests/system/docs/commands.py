@@ -35,10 +35,11 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from tests.system.harness import Failure, require, wait_until
 
 GRPC, HTTP = "127.0.0.1:9090", "127.0.0.1:8080"
 PATIENCE_SECONDS = 120
@@ -122,24 +123,29 @@ class Node:
         # Not `seek`, which would move where the node writes.
         return os.pread(self.log.fileno(), 1 << 24, 0).decode(errors="replace").splitlines()
 
+    def wait_while_running(self, condition: Callable[[], object]) -> bool:
+        """Returns False if the process exits or the time runs out before the condition holds."""
+
+        def holds() -> bool:
+            has_exited = self.process.poll() is not None
+            if condition():
+                return True
+            require(not has_exited, f"{self.name} exited")
+            return False
+
+        try:
+            return wait_until(f"{self.name} is ready", holds, PATIENCE_SECONDS, STEP_SECONDS)
+        except Failure:
+            return False
+
     def wait_for_output(self, condition: Callable[[str], object]) -> bool:
-        """Returns False if the process exits or the time runs out before its output meets the condition."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while not condition("".join(f"{line}\n" for line in self.lines())):
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                return False
-            time.sleep(STEP_SECONDS)
-        return True
+        return self.wait_while_running(lambda: condition("".join(f"{line}\n" for line in self.lines())))
 
     def ready(self):
         """Waits until it serves every shard, as its reader has by the time the next command is typed."""
         health = ["kvstore", "health", "--endpoint", self.endpoint]
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while subprocess.run(health, env=self.environment, capture_output=True).returncode != 0:
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                return self.failure("does not become ready")
-            time.sleep(STEP_SECONDS)
-        return None
+        is_ready = self.wait_while_running(lambda: subprocess.run(health, env=self.environment, capture_output=True).returncode == 0)
+        return None if is_ready else self.failure("does not become ready")
 
     def signal(self, number):
         if self.process.poll() is None:

@@ -11,17 +11,17 @@ Needs Python 3.15 or later, the package iso-codes (apt-get install iso-codes) an
 
 import argparse
 import contextlib
-import http.client
 import json
 import os
-import signal
-import socket
 import struct
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.parse
+from pathlib import Path
+
+from tests.system.harness import Node, logs_on_failure, serve_command, wait_ready
 
 SOURCE = "/usr/share/iso-codes/json"
 
@@ -72,50 +72,28 @@ def lines(documents):
         yield json.dumps({"key": key, "text": text}, ensure_ascii=False) + "\n"
 
 
-class Node:
-    """A node on free ports, with a data directory that outlives it."""
+class Server(Node):
+    """A standalone node, with a data directory that outlives its process."""
 
     def __init__(self, program, directory):
-        self.program, self.directory = program, directory
-        self.http, self.grpc = free_port(), free_port()
+        super().__init__("n1", Path(directory), Path(directory))
+        self.program = program
 
-    def __enter__(self):
-        settings = [f"server.port={self.http}", f"kvstore.grpc.port={self.grpc}"]
-        settings += [f"kvstore.storage.data-dir={self.directory}/data"]
-        command = [self.program, "serve"] + [word for one in settings for word in ("--set", one)]
-        log = open(os.path.join(self.directory, "log"), "a")
-        self.process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log)
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while not self.healthy():
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                with open(log.name) as output:
-                    sys.exit(f"the node does not become ready:\n{output.read()}")
-            time.sleep(0.05)
-        return self
+    @contextlib.contextmanager
+    def running(self):
+        with contextlib.ExitStack() as stack, logs_on_failure([self]):
+            self.start(serve_command(self.program, self, [self]), stack)
+            wait_ready([self], PATIENCE_SECONDS)
+            yield
+            code = self.stop(timeout=PATIENCE_SECONDS)
+            assert code == 0, f"the node ended with code {code}"
 
-    def __exit__(self, *_):
-        self.process.send_signal(signal.SIGTERM)
-        code = self.process.wait(timeout=PATIENCE_SECONDS)
-        assert code == 0, f"the node ended with code {code}"
-
-    def healthy(self):
-        return self.run("health", check=False).returncode == 0
-
-    def run(self, *arguments, check=True, **options):
+    def run(self, *arguments, **options):
         """One command of the program against this node."""
-        command = [self.program, *arguments, "--endpoint", f"http://127.0.0.1:{self.grpc}"]
+        command = [self.program, *arguments, "--endpoint", self.grpc_url]
         done = subprocess.run(command, capture_output=True, **options)
-        assert not check or done.returncode == 0, f"{command}: {done.stderr.decode()}"
+        assert done.returncode == 0, f"{command}: {done.stderr.decode()}"
         return done
-
-    def connect(self):
-        return http.client.HTTPConnection("127.0.0.1", self.http, timeout=PATIENCE_SECONDS)
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 def fetch(connection, path, body=None, headers=None):
@@ -135,14 +113,14 @@ def over_grpc(node):
 
 def over_rest(node, keys):
     """Each document by its own path, as it is."""
-    connection = node.connect()
+    connection = node.connect(PATIENCE_SECONDS)
     path = "/api/v1/json/" + "{}"
     return {key: fetch(connection, path.format(urllib.parse.quote(key))).decode() for key in keys}
 
 
 def over_grpc_web(node, keys):
     """Each document by a Get in gRPC-Web framing over HTTP/1.1, as a browser sends it."""
-    connection = node.connect()
+    connection = node.connect(PATIENCE_SECONDS)
     headers = {"content-type": "application/grpc-web+proto", "x-grpc-web": "1"}
     found = {}
     for key in keys:
@@ -195,7 +173,7 @@ def text_fields(message):
 
 def pages(node, prefix):
     """All items below a prefix, some at a time, over REST."""
-    connection = node.connect()
+    connection = node.connect(PATIENCE_SECONDS)
     token = ""
     while True:
         query = urllib.parse.urlencode({"prefix": prefix, "limit": PAGE, "pageToken": token})
@@ -234,11 +212,12 @@ def main():
         return
     program = os.path.abspath(arguments.kvstore)
     with tempfile.TemporaryDirectory() as directory:
-        with Node(program, directory) as node:
+        node = Server(program, directory)
+        with node.running():
             with measured("loaded through kvstore batch"):
                 node.run("batch", "-", input="".join(lines(documents)).encode())
             compare("over gRPC", documents, over_grpc(node))
-        with Node(program, directory) as node:
+        with node.running():
             print("the node was restarted")
             compare("over gRPC", documents, over_grpc(node))
             compare("over REST", documents, over_rest(node, documents))

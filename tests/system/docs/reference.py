@@ -10,20 +10,16 @@ import json
 import os
 import re
 import socket
-import ssl
 import subprocess
 import sys
 import tempfile
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.system.harness import ROOT
+from tests.system.harness import METRICS_PATH, NETWORK_ERRORS, ROOT, Node, client_tls, logs_on_failure, serve_command, wait_ready, wait_until
 
 BINARY = Path(os.environ.get("KVSTORE") or ROOT / "target/release/kvstore").resolve()
 PROTOS = ["kvstore/v1/kv.proto", "kvstore/admin/v1/admin.proto"]
@@ -281,40 +277,32 @@ def metric_names_in_source() -> set[str]:
     return {name for name in names if not name.startswith("kvstore_internal")} - {f"kvstore_{crate.name}" for crate in ROOT.glob("crates/*")}
 
 
-def stop(node: subprocess.Popen[bytes]) -> None:
-    node.kill()  # The data is temporary, so a graceful shutdown would only cost time.
-    node.wait()
-
-
 @contextmanager
-def cluster(directory: Path) -> Iterator[list[int]]:
-    """Runs three nodes with TLS, encryption and tracing, because some metrics need these features. Yields the HTTP ports."""
-    names = ["n1", "n2", "n3"]
-    kvstore("cert", "create", *(f"{name}=127.0.0.1" for name in names), cwd=directory)
+def cluster(directory: Path) -> Iterator[list[Node]]:
+    """Runs three nodes with TLS, encryption and tracing, because some metrics need these features."""
+    nodes = [Node(name, directory, directory) for name in ("n1", "n2", "n3")]
+    kvstore("cert", "create", *(f"{node.name}={node.host}" for node in nodes), cwd=directory)
     (directory / "data.key").write_bytes(os.urandom(32))
-    with ExitStack() as stack:
+    with ExitStack() as stack, logs_on_failure(nodes):
         # No request is sampled, so the trace collector only has to be a port that we own.
-        collector, *reserved = (stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(1 + 2 * len(names)))
-        ports = [listener.getsockname()[1] for listener in reserved]
-        http_ports, grpc_ports = ports[::2], ports[1::2]
-        for listener in reserved:
-            listener.close()
-        for name, http_port, grpc_port in zip(names, http_ports, grpc_ports):
-            settings = {
-                "server.port": http_port,
-                "kvstore.grpc.port": grpc_port,
-                "kvstore.node.id": name,
-                "kvstore.cluster.members": ",".join(f"{peer}=127.0.0.1:{port}" for peer, port in zip(names, grpc_ports)),
-                "kvstore.storage.data-dir": name,
-                "kvstore.security.dir": f"security/{name}",
-                "kvstore.storage.encryption.key-files": "data.key",
-                "kvstore.traces.endpoint": f"http://127.0.0.1:{collector.getsockname()[1]}",
-            }
-            command = [str(BINARY), "serve", *(f"--set={key}={value}" for key, value in settings.items())]
-            log = stack.enter_context((directory / f"{name}.log").open("wb"))
-            node = subprocess.Popen(command, cwd=directory, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-            stack.callback(stop, node)
-        yield http_ports
+        collector = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        for node in nodes:
+            settings = [
+                f"kvstore.security.dir={directory}/security/{node.name}",
+                f"kvstore.storage.encryption.key-files={directory}/data.key",
+                f"kvstore.traces.endpoint=http://127.0.0.1:{collector.getsockname()[1]}",
+            ]
+            node.tls = client_tls(directory / "security/admin")
+            node.start(serve_command(str(BINARY), node, nodes, settings), stack)
+        wait_ready(nodes, TIMEOUT_SECONDS)
+        yield nodes
+
+
+def put_example(node: Node, value: str) -> int:
+    """Returns the HTTP status of a put."""
+    with closing(node.connect(timeout=10)) as connection:
+        connection.request("PUT", "/api/v1/kv/example", json.dumps({"value": value}), {"Content-Type": "application/json"})
+        return connection.getresponse().status
 
 
 def scrape_metrics(directory: Path) -> dict[str, Metric]:
@@ -322,45 +310,26 @@ def scrape_metrics(directory: Path) -> dict[str, Metric]:
     expected = metric_names_in_source()
     found: dict[str, Metric] = {}
 
-    def wait_for(problem: Callable[[], str]) -> None:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while True:
-            try:
-                message = problem()
-            except OSError as error:
-                message = f"a request to the temporary cluster failed: {error}"
-            if not message:
-                return
-            if time.monotonic() > deadline:
-                logs = [line for log in sorted(directory.glob("*.log")) for line in log.read_text().splitlines()[-5:]]
-                sys.exit("\n".join([message, "The node logs end with:", *logs]))
-            time.sleep(0.1)
+    def missing() -> str:
+        return ", ".join(sorted(expected - found.keys()))
 
-    with cluster(directory) as ports:
-        admin = directory / "security/admin"
-        tls = ssl.create_default_context(cafile=admin / "ca.crt")
-        tls.load_cert_chain(admin / "tls.crt", admin / "tls.key")
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
+    with cluster(directory) as nodes:
 
-        def request(port: int, method: str, path: str, body: bytes | None = None) -> str:
-            message = urllib.request.Request(f"https://127.0.0.1:{port}{path}", body, {"Content-Type": "application/json"}, method=method)
-            with opener.open(message, timeout=10) as response:
-                return str(response.read(), "utf-8")
-
-        def scrape() -> str:
-            for port in ports:
-                request(port, "GET", "/actuator/health/readiness")
+        def scrape() -> bool:
+            for node in nodes:
                 # The per-user and per-reason counters appear after the first accepted and rejected request.
-                request(port, "PUT", "/api/v1/kv/example", b'{"value": "1"}')
-                try:
-                    request(port, "PUT", "/api/v1/kv/example", b'{"value": "not JSON"}')
-                except urllib.error.HTTPError as rejection:
-                    rejection.close()
-                parse_metrics(request(port, "GET", "/actuator/prometheus"), found)
-            missing = ", ".join(sorted(expected - found.keys()))
-            return missing and f"no node exported these metrics; extend scripts/reference to trigger them: {missing}"
+                if put_example(node, "1") != 200:
+                    return False
+                put_example(node, "not JSON")
 
-        wait_for(scrape)
+                status, page = node.request(METRICS_PATH)
+                if status != 200:
+                    return False
+                parse_metrics(page.decode(), found)
+            return not missing()
+
+        advice = "extend tests/system/docs/reference.py to trigger them"
+        wait_until(lambda: f"a node exports these metrics; {advice}: {missing()}", scrape, TIMEOUT_SECONDS, 0.1, NETWORK_ERRORS)
     return found
 
 

@@ -18,7 +18,6 @@ import struct
 import subprocess
 import sys
 import tempfile
-import time
 import traceback
 import urllib.error
 import urllib.request
@@ -28,48 +27,49 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 from tests.system.deploy.observe import Prometheus, expressions
+from tests.system.harness import Node, wait_until
 
 FAULTS_SOURCE = Path(__file__).with_name("alarm_faults.c")
 MINUTE, HOUR, DAY = 60, 3_600, 86_400
 PATIENCE = 180
 MIB = 1 << 20
-PORTS = itertools.count(20_000)
 #: The alarms that were raised and cleared.
 TRIED: set[str] = set()
 
 
 def wait(what: str, holds: Callable[[], object], meanwhile: Callable[[], object] = lambda: None) -> None:
     """Waits until a condition holds."""
-    deadline = time.monotonic() + PATIENCE
-    while not holds():
-        assert time.monotonic() < deadline, f"not in time: {what}"
+
+    def poll() -> bool:
+        if holds():
+            return True
         meanwhile()
-        time.sleep(0.3)
+        return False
+
+    wait_until(what, poll, PATIENCE, 0.3)
 
 
-class Node:
+class FaultyNode(Node):
     """One process with its disk and its faults."""
 
     def __init__(self, stage: Stage, name: str, disk_mib: int = 300) -> None:
-        self.stage, self.home = stage, stage.home / name
-        self.http, self.grpc = next(PORTS), next(PORTS)
-        self.instance = f"127.0.0.1:{self.http}"
-        self.disk = self.home / "disk"
+        super().__init__(name, stage.home, stage.home)
+        self.stage = stage
+        self.instance = f"127.0.0.1:{self.http_port}"
+        self.disk = self.directory / "disk"
         self.disk.mkdir(parents=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_mib}m", "none", self.disk], check=True)
         stage.callback(subprocess.run, ["umount", "--lazy", str(self.disk)])
-        self.environment = {"NODE_ID": name, "LD_PRELOAD": str(stage.library), "FAULTS": str(self.home / "faults")}
+        self.environment = {"NODE_ID": name, "LD_PRELOAD": str(stage.library), "FAULTS": str(self.directory / "faults")}
         self.wall = self.steady = self.sync_ms = self.blocked_port = 0
-        (self.home / "faults").touch()
+        (self.directory / "faults").touch()
         self.leap(0)
 
-    def start(self, **settings: str) -> Node:
+    def serve(self, **settings: str) -> FaultyNode:
         """Starts the process. Settings stay for later starts."""
         self.environment |= settings
-        command = [self.stage.program, "serve", f"--port={self.http}", f"--grpc-port={self.grpc}", "--data-dir=disk/data"]
-        with open(self.home / "log", "a", encoding="utf-8") as log:
-            self.process = subprocess.Popen(command, cwd=self.home, env=self.environment, stdout=log, stderr=log)
-        self.stage.callback(self.kill)
+        command = [self.stage.program, "serve", f"--port={self.http_port}", f"--grpc-port={self.peer_port}", "--data-dir=disk/data"]
+        self.start(command, self.stage, self.environment)
         return self
 
     def kill(self) -> None:
@@ -81,7 +81,7 @@ class Node:
         """Lets time pass for the node."""
         self.wall += seconds
         self.steady += seconds * steady
-        with open(self.home / "faults", "r+b") as faults:
+        with open(self.directory / "faults", "r+b") as faults:
             faults.write(struct.pack("4q", self.wall, self.steady, self.sync_ms, self.blocked_port))
 
     def delay_syncs(self, milliseconds: int) -> None:
@@ -122,8 +122,8 @@ class Node:
     def run(self, *arguments: str) -> None:
         """Runs a command of operators, at the node's time."""
         environment = {name: self.environment[name] for name in ("LD_PRELOAD", "FAULTS")}
-        environment |= {"KVSTORE_ENDPOINTS": f"http://127.0.0.1:{self.grpc}", "KVSTORE_TIMEOUT": "30s"}
-        subprocess.run([self.stage.program, *arguments], cwd=self.home, env=environment, check=True, stdout=subprocess.DEVNULL)
+        environment |= {"KVSTORE_ENDPOINTS": f"http://127.0.0.1:{self.peer_port}", "KVSTORE_TIMEOUT": "30s"}
+        subprocess.run([self.stage.program, *arguments], cwd=self.directory, env=environment, check=True, stdout=subprocess.DEVNULL)
 
     def ask(self, path: str, body: bytes | None = None) -> str:
         """Returns the answer to a GET or PUT, whatever its status. Empty if there is none."""
@@ -131,7 +131,7 @@ class Node:
         request = urllib.request.Request(f"{scheme}://{self.instance}{path}", body, method="PUT" if body else "GET")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if scheme == "https":
-            context.load_verify_locations(self.home / "security/n1/ca.crt")
+            context.load_verify_locations(self.directory / "security/n1/ca.crt")
         with suppress(OSError, http.client.HTTPException):
             try:
                 with urllib.request.urlopen(request, timeout=10, context=context) as answer:
@@ -144,7 +144,7 @@ class Node:
         """Stores a document."""
         return self.ask("/api/v1/json/k", b"1")
 
-    def ready(self) -> Node:
+    def ready(self) -> FaultyNode:
         """Waits until the node serves."""
         wait("the node is ready", lambda: '"UP"' in self.ask("/actuator/health/readiness"))
         return self
@@ -153,7 +153,7 @@ class Node:
         """Tells if health names an alarm; None without an answer."""
         if "KVSTORE_SECURITY_DIR" in self.environment:
             # Health tells strangers no details, and the certificates of users end with that of the node.
-            lines = [line for line in (self.home / "log").read_text().splitlines() if f'alarm="{alarm}"' in line]
+            lines = [line for line in self.log.read_text().splitlines() if f'alarm="{alarm}"' in line]
             return bool(lines) and "alarm cleared" not in lines[-1]
         health = json.loads(self.ask("/actuator/health") or "{}")
         return alarm in health["components"]["alarms"].get("details", {}) if "components" in health else None
@@ -174,25 +174,26 @@ class Stage(ExitStack):
     def __init__(self, program: str, library: Path, name: str) -> None:
         super().__init__()
         self.program, self.library, self.home = program, library, library.parent / name
+        self.home.mkdir()
 
-    def one(self, **settings: str) -> Node:
+    def one(self, **settings: str) -> FaultyNode:
         """Starts a node by itself."""
-        return Node(self, "n1").start(**settings).ready()
+        return FaultyNode(self, "n1").serve(**settings).ready()
 
-    def three(self, **settings: str) -> list[Node]:
+    def three(self, **settings: str) -> list[FaultyNode]:
         """Starts a cluster."""
-        nodes = [Node(self, f"n{number}") for number in (1, 2, 3)]
-        members = ",".join(f"{node.home.name}=127.0.0.1:{node.grpc}" for node in nodes)
+        nodes = [FaultyNode(self, f"n{number}") for number in (1, 2, 3)]
+        members = ",".join(f"{node.name}=127.0.0.1:{node.peer_port}" for node in nodes)
         for node in nodes:
-            node.start(KVSTORE_CLUSTER_MEMBERS=members, **settings)
+            node.serve(KVSTORE_CLUSTER_MEMBERS=members, **settings)
         return [node.ready() for node in nodes]
 
-    def board(self, nodes: list[Node]) -> Callable[[str, Callable[[float], bool], dict[str, str]], None]:
+    def board(self, nodes: list[FaultyNode]) -> Callable[[str, Callable[[float], bool], dict[str, str]], None]:
         """Returns a function that waits until a panel has a series with such a value and labels."""
         if not shutil.which("prometheus"):
             print("not installed: prometheus; so NOT CHECKED: the board")
             return lambda *_: None
-        prometheus = self.enter_context(Prometheus([node.http for node in nodes], self.home))
+        prometheus = self.enter_context(Prometheus([node.http_port for node in nodes], self.home))
         prometheus.wait()
 
         def shows(panel: str, holds: Callable[[float], bool], labels: dict[str, str]) -> None:
@@ -217,8 +218,8 @@ def killed_nodes(stage: Stage) -> None:
     second.kill()
     first.raises("no_leader")
     shows("Nodes", lambda value: value == 0, {"instance": first.instance})
-    second.start()
-    third.start()
+    second.serve()
+    third.serve()
     first.clears("no_leader")
     first.clears("at_risk")
 
@@ -245,7 +246,7 @@ def slow_and_full_disks(stage: Stage) -> None:
     well.clears("degraded", well.put)
 
 
-def leader_last(nodes: list[Node]) -> list[Node]:
+def leader_last(nodes: list[FaultyNode]) -> list[FaultyNode]:
     """Returns the followers of the only shard, and then its leader."""
     leads = re.compile(r"^kvstore_raft_is_leader\S* 1", re.MULTILINE)
     return sorted(nodes, key=lambda node: bool(leads.search(node.ask("/actuator/prometheus"))))
@@ -287,7 +288,7 @@ def stalled_resharding(stage: Stage) -> None:
         assert "version" in nodes[0].ask(f"/api/v1/json/k{number}", b'"%s"' % (b"x" * 1_000))
     victim, observer, _ = leader_last(nodes)
 
-    endpoint = f"--endpoint=http://127.0.0.1:{observer.grpc}"
+    endpoint = f"--endpoint=http://127.0.0.1:{observer.peer_port}"
     command = [stage.program, "cluster", "split", "--shards=3", "--yes", endpoint]
     split = subprocess.Popen(command, env={}, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
     stage.callback(split.kill)
@@ -295,12 +296,12 @@ def stalled_resharding(stage: Stage) -> None:
     victim.kill()
 
     observer.raises("resharding_stalled")
-    cause = f"has no quorum without {victim.home.name}"
+    cause = f"has no quorum without {victim.name}"
     assert re.search(r"\nkvstore_resharding_stalled_seconds [1-9]", observer.ask("/actuator/prometheus"))
     doctor = subprocess.run([stage.program, "doctor", endpoint], cwd=stage.home, env={}, capture_output=True, text=True, check=False)
     assert doctor.returncode == 1 and re.search(f"the resharding is stalled: .*{cause}", doctor.stdout), doctor
 
-    victim.start()
+    victim.serve()
     observer.clears("resharding_stalled")
     _, progress = split.communicate(timeout=PATIENCE)
     assert split.returncode == 0 and cause in progress, progress
@@ -311,8 +312,8 @@ def blocked_link(stage: Stage) -> None:
     """Blocks the connections from one node to another, as a wrong firewall rule would."""
     first, second, third = stage.three()
     second.kill()
-    first.block_port(second.grpc)
-    second.start()
+    first.block_port(second.peer_port)
+    second.serve()
     first.raises("bad_link")
     assert third.has("bad_link") is False
 
@@ -325,11 +326,11 @@ def other_secret(stage: Stage) -> None:
     secret = os.urandom(24).hex()
     first, _, third = stage.three(KVSTORE_CLUSTER_SECRET=secret)
     third.kill()
-    third.start(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex())
+    third.serve(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex())
     first.raises("secret_mismatch")
 
     third.kill()
-    third.start(KVSTORE_CLUSTER_SECRET=secret)
+    third.serve(KVSTORE_CLUSTER_SECRET=secret)
     first.clears("secret_mismatch")
 
 
@@ -353,9 +354,9 @@ def failed_disk(stage: Stage) -> None:
     node.delay_syncs(-1)
     node.put()
     assert node.process.wait(PATIENCE) == 5
-    assert 'alarm="read_only"' in (node.home / "log").read_text()
+    assert 'alarm="read_only"' in node.log.read_text()
     node.delay_syncs(0)
-    assert "version" in node.start().ready().put()
+    assert "version" in node.serve().ready().put()
     node.clears("read_only")
 
 
@@ -370,7 +371,7 @@ def flipped_bit(stage: Stage) -> None:
         content = bytearray(table.read_bytes())
         content[-1] ^= 1
         table.write_bytes(content)
-    node.start().raises("damaged")
+    node.serve().raises("damaged")
 
     def tidy() -> None:
         for aside in list(node.disk.rglob("*.damaged")):
@@ -453,11 +454,11 @@ def copied_volume(stage: Stage) -> None:
     node = stage.one(KVSTORE_BACKUP_URL=target)
     node.run("backup", "schedule", "--every", "1h", "--continuous", "1h", "--point-every", "1s")
     node.kill()
-    copy = Node(stage, "copy")
+    copy = FaultyNode(stage, "copy")
     subprocess.run(["cp", "-a", node.disk / "data", copy.disk], check=True)
 
-    node.start().ready()
-    copy.start(NODE_ID="n1", KVSTORE_BACKUP_URL=target).ready()
+    node.serve().ready()
+    copy.serve(NODE_ID="n1", KVSTORE_BACKUP_URL=target).ready()
     node.raises("backup_target_shared", copy.put)
     copy.kill()
     node.clears("backup_target_shared")
@@ -466,15 +467,15 @@ def copied_volume(stage: Stage) -> None:
 def wiped_seed(stage: Stage) -> None:
     """Restarts the node that another node has joined without its data, and then abandons the old cluster."""
     seed = stage.one()
-    survivor = Node(stage, "n2").start(KVSTORE_CLUSTER_JOIN=f"127.0.0.1:{seed.grpc}").ready()
+    survivor = FaultyNode(stage, "n2").serve(KVSTORE_CLUSTER_JOIN=f"127.0.0.1:{seed.peer_port}").ready()
     seed.kill()
     shutil.rmtree(seed.disk / "data")
 
-    seed.start()
+    seed.serve()
     assert seed.process.wait(timeout=60) == 4
     (seed.disk / "data/identity.json.fenced").unlink()
 
-    seed.start().raises("other_cluster")
+    seed.serve().raises("other_cluster")
     survivor.raises("other_cluster")
     survivor.kill()
     seed.clears("other_cluster")
@@ -484,9 +485,9 @@ def unfinished_upgrade(stage: Stage) -> None:
     """Upgrades one node, and the others a day later."""
     first, *others = nodes = stage.three(KVSTORE_CLUSTER_VERSIONMAX="1")
 
-    def upgrade(node: Node) -> None:
+    def upgrade(node: FaultyNode) -> None:
         node.kill()
-        node.start(KVSTORE_CLUSTER_VERSIONMAX="0").ready()
+        node.serve(KVSTORE_CLUSTER_VERSIONMAX="0").ready()
 
     def pass_a_day() -> None:
         for node in nodes:
@@ -513,9 +514,9 @@ def wrong_clock(stage: Stage) -> None:
 
 def old_certificate(stage: Stage) -> None:
     """Lets the 800 days of a certificate pass, and renews it."""
-    node = Node(stage, "n1")
+    node = FaultyNode(stage, "n1")
     node.run("cert", "create", "n1=127.0.0.1")
-    node.start(KVSTORE_SECURITY_DIR="security/n1").ready()
+    node.serve(KVSTORE_SECURITY_DIR="security/n1").ready()
     assert node.has("certificate_ends") is False
     node.leap(790 * DAY, steady=False)
     node.raises("certificate_ends")
@@ -528,9 +529,9 @@ def old_certificate(stage: Stage) -> None:
 
 def neglected_authority(stage: Stage) -> None:
     """Lets a second CA and its revocation list expire, removes the CA, and empties and then removes its list."""
-    node = Node(stage, "n1")
+    node = FaultyNode(stage, "n1")
     node.run("cert", "create", "n1=127.0.0.1")
-    directory = node.home / "security/n1"
+    directory = node.directory / "security/n1"
     own = (directory / "ca.crt").read_bytes()
     script = """
         openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=other -days 30 -keyout other.key -out other.crt
@@ -540,7 +541,7 @@ def neglected_authority(stage: Stage) -> None:
         cat other.crt >>ca.crt
     """
     subprocess.run(["sh", "-ec", script], cwd=directory, check=True, capture_output=True)
-    node.start(KVSTORE_SECURITY_DIR="security/n1").ready()
+    node.serve(KVSTORE_SECURITY_DIR="security/n1").ready()
 
     node.leap(40 * DAY, steady=False)
     node.raises("stale_crl")
@@ -575,16 +576,16 @@ def open_address(stage: Stage) -> None:
     node = stage.one(SERVER_ADDRESS="0.0.0.0", KVSTORE_CLUSTER_INSECURE="true")
     node.raises("no_secret")
     node.kill()
-    node.start(KVSTORE_CLUSTER_SECRET="changeme").ready().clears("no_secret")
+    node.serve(KVSTORE_CLUSTER_SECRET="changeme").ready().clears("no_secret")
     node.raises("weak_secret")
     node.kill()
-    node.start(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex()).ready().clears("weak_secret")
+    node.serve(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex()).ready().clears("weak_secret")
 
 
 def large_key_group(stage: Stage) -> None:
     """Stores 150 MB in one key group, and then deletes the group."""
-    node = Node(stage, "n1", disk_mib=1_500)
-    node.start(KVSTORE_HASHRING_SHARDS="2", KVSTORE_HASHRING_SPLITATSTART="true", KVSTORE_HASHRING_KEYGROUPSEGMENTS="1").ready()
+    node = FaultyNode(stage, "n1", disk_mib=1_500)
+    node.serve(KVSTORE_HASHRING_SHARDS="2", KVSTORE_HASHRING_SPLITATSTART="true", KVSTORE_HASHRING_KEYGROUPSEGMENTS="1").ready()
     numbers = itertools.count()
 
     def store() -> None:
@@ -654,7 +655,7 @@ def tell(story: Callable[[Stage], None], stage: Stage) -> bool:
         with stage:
             story(stage)
     except (AssertionError, OSError, subprocess.SubprocessError):
-        logs = "\n".join(f"{log}:\n{log.read_text()[-2_000:]}" for log in stage.home.glob("*/log"))
+        logs = "\n".join(f"{log}:\n{log.read_text()[-2_000:]}" for log in stage.home.glob("*.log"))
         print(f"FAILED: {story.__name__}\n{traceback.format_exc()}{logs}", flush=True)
         return False
     print(f"passed: {story.__name__}", flush=True)

@@ -32,7 +32,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from tests.system.harness import Node, serve_command
+from tests.system.harness import Node, serve_command, wait_until
 
 MIB = 1 << 20
 VALUE_BYTES = 1_000
@@ -53,9 +53,7 @@ def value(number: int) -> str:
 def wait(what: str, condition: Callable[[], bool], seconds: float = 120) -> float:
     """Returns how long it took until the condition held."""
     start = time.monotonic()
-    while not condition():
-        assert time.monotonic() - start < seconds, f"not within {seconds} s: {what}"
-        time.sleep(seconds / 600)
+    wait_until(what, condition, seconds, seconds / 600)
     return time.monotonic() - start
 
 

@@ -23,7 +23,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.system.harness import ROOT, Node, require, serve_command
+from tests.system.harness import ROOT, Node, require, serve_command, wait_until
 
 PROGRAM = os.path.abspath(sys.argv[1] if len(sys.argv) > 1 else "target/release/kvstore")
 OUT = sys.argv[2] if len(sys.argv) > 2 else "docs"
@@ -128,16 +128,7 @@ def ask(node, *words):
 
 
 def wait(what, holds):
-    deadline = time.monotonic() + 180
-    while True:
-        try:
-            if holds():
-                return
-        except RuntimeError:
-            pass
-        if time.monotonic() > deadline:
-            raise SystemExit(f"{what}: not within three minutes")
-        time.sleep(0.2)
+    wait_until(what, holds, 180, retry_on=(RuntimeError,))
 
 
 def rows(text, field):

@@ -15,7 +15,6 @@ import os
 import random
 import re
 import signal
-import ssl
 import subprocess
 import sys
 import tempfile
@@ -32,7 +31,7 @@ from urllib.request import urlopen
 
 from kvstore import AsyncClient, Client, Entry, add, put
 
-from tests.system.harness import METRICS_PATH, Failure, Node, require, run, serve_command, sum_metric, wait_until
+from tests.system.harness import METRICS_PATH, Failure, Node, client_tls, require, run, serve_command, sum_metric, wait_until
 
 DOCUMENT_BYTES = 2_000
 BATCH_DOCUMENTS = 500
@@ -104,9 +103,7 @@ class Deployment:
         report(f"{size} nodes")
 
     def copied_by(self, node: Node) -> float:
-        admin = self.security / "admin"
-        context = ssl.create_default_context(cafile=admin / "ca.crt")
-        context.load_cert_chain(admin / "tls.crt", admin / "tls.key")
+        context = client_tls(self.security / "admin")
         with urlopen(f"https://{node.host}:{node.http_port}{METRICS_PATH}", context=context, timeout=60) as response:
             return sum_metric(response.read().decode(), "kvstore_resharding_copied_bytes_total", node.name)
 

@@ -12,12 +12,13 @@ import random
 import re
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -35,7 +36,7 @@ PORTS = itertools.count(random.randrange(10_000, 30_000))
 INTERRUPTED = threading.Event()
 
 
-class Failure(Exception):
+class Failure(AssertionError):
     """A command failed, or an expected condition did not hold."""
 
 
@@ -48,10 +49,28 @@ def sleep(seconds: float) -> None:
     require(not INTERRUPTED.wait(seconds), "interrupted")
 
 
-def wait_until(what: str, condition: Callable[[], object], timeout: float = SETUP_TIMEOUT, interval: float = 0.2) -> None:
+def wait_until[T](
+    what: str | Callable[[], str],
+    condition: Callable[[], T | None],
+    timeout: float = SETUP_TIMEOUT,
+    interval: float = 0.2,
+    retry_on: tuple[type[Exception], ...] = (),
+) -> T:
+    """Returns the first true result of `condition`. An error in `retry_on` counts as false.
+
+    If `what` is a function, it is called after the timeout, so that the message can include the last state.
+    """
     deadline = time.monotonic() + timeout
-    while not condition():
-        require(time.monotonic() < deadline, f"timed out waiting until {what}")
+    while True:
+        last_error = None
+        try:
+            if result := condition():
+                return result
+        except retry_on as error:
+            last_error = error
+
+        if time.monotonic() >= deadline:
+            raise Failure(f"timed out waiting until {what() if callable(what) else what}") from last_error
         sleep(interval)
 
 
@@ -62,6 +81,22 @@ def free_port() -> int:
     raise Failure("no free port")
 
 
+def free_ports(count: int) -> list[int]:
+    return [free_port() for _ in range(count)]
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def client_tls(directory: Path) -> ssl.SSLContext:
+    """Returns a context with the CA and the certificate in a directory of `kvstore cert create`."""
+    context = ssl.create_default_context(cafile=directory / "ca.crt")
+    context.load_cert_chain(directory / "tls.crt", directory / "tls.key")
+    return context
+
+
 def run(*command: str | Path) -> str:
     """Runs a command to its end and returns its output."""
     result = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -70,10 +105,10 @@ def run(*command: str | Path) -> str:
 
 
 @contextmanager
-def child(command: list[str], **options: Any) -> Iterator[subprocess.Popen[str]]:
-    """Runs a process until the block ends or the calling thread exits. It inherits no settings."""
+def child(command: list[str], environment: Mapping[str, str] | None = None, **options: Any) -> Iterator[subprocess.Popen[str]]:
+    """Runs a process until the block ends or the calling thread exits. It inherits only PATH, and therefore no settings."""
     guarded = ["setpriv", "--pdeathsig=KILL", *command]
-    environment = {"PATH": os.environ["PATH"]}
+    environment = {"PATH": os.environ["PATH"], **(environment or {})}
     with subprocess.Popen(guarded, env=environment, text=True, start_new_session=True, **options) as process:
         try:
             yield process
@@ -85,6 +120,8 @@ class Node:
     """A server process with its own directory, log and ports, which all outlast a restart."""
 
     process: subprocess.Popen[str]
+    # If this is set, requests use HTTPS.
+    tls: ssl.SSLContext | None = None
 
     def __init__(self, name: str, home: Path, logs: Path, host: str = "127.0.0.1") -> None:
         self.name = name
@@ -97,15 +134,15 @@ class Node:
         self.directory.mkdir(exist_ok=True)
         self.log.write_text("")
 
-    def start(self, command: list[str], stack: ExitStack) -> None:
+    def start(self, command: list[str], stack: ExitStack, environment: Mapping[str, str] | None = None) -> None:
         """Starts the process, which is killed when the stack closes."""
         with self.log.open("a") as log:
-            self.process = stack.enter_context(child(command, cwd=self.directory, stdout=log, stderr=log))
+            self.process = stack.enter_context(child(command, environment, cwd=self.directory, stdout=log, stderr=log))
 
-    def stop(self, how: signal.Signals = signal.SIGTERM) -> int:
+    def stop(self, how: signal.Signals = signal.SIGTERM, timeout: float = SETUP_TIMEOUT) -> int:
         """Signals the process and returns its exit status."""
         self.process.send_signal(how)
-        return self.process.wait(SETUP_TIMEOUT)
+        return self.process.wait(timeout)
 
     @contextmanager
     def frozen(self) -> Iterator[None]:
@@ -123,9 +160,22 @@ class Node:
         if self.process.poll() is not None:
             raise Failure(f"{self.name} exited: {self.log_tail(300)}")
 
+    @property
+    def grpc_url(self) -> str:
+        return f"{'https' if self.tls else 'http'}://{self.host}:{self.peer_port}"
+
+    @property
+    def http_url(self) -> str:
+        return f"{'https' if self.tls else 'http'}://{self.host}:{self.http_port}"
+
+    def connect(self, timeout: float = PROBE_TIMEOUT) -> http.client.HTTPConnection:
+        if self.tls:
+            return http.client.HTTPSConnection(self.host, self.http_port, timeout=timeout, context=self.tls)
+        return http.client.HTTPConnection(self.host, self.http_port, timeout=timeout)
+
     def request(self, path: str, body: object = None) -> tuple[int, bytes]:
         """Sends a GET, or a POST if there is a body. The status is 0 if the node does not respond."""
-        with closing(http.client.HTTPConnection(self.host, self.http_port, timeout=PROBE_TIMEOUT)) as connection:
+        with closing(self.connect()) as connection:
             try:
                 if body is None:
                     connection.request("GET", path)
@@ -169,7 +219,7 @@ def serve_command(binary: str, node: Node, members: Sequence[Node], settings: Se
     ]
 
 
-def wait_ready(nodes: Sequence[Node]) -> None:
+def wait_ready(nodes: Sequence[Node], timeout: float = SETUP_TIMEOUT) -> None:
     """Waits until the kvstore nodes are ready. Fails as soon as a node exits."""
 
     def are_ready() -> bool:
@@ -177,20 +227,29 @@ def wait_ready(nodes: Sequence[Node]) -> None:
             node.require_running()
         return all(node.request(READINESS_PATH)[0] == 200 for node in nodes)
 
-    wait_until("all nodes are ready", are_ready)
+    wait_until("all nodes are ready", are_ready, timeout)
 
 
 @contextmanager
-def cluster(binary: str, size: int = 1, settings: Sequence[str] = ()) -> Iterator[list[Node]]:
-    """Runs ready kvstore nodes in a temporary directory until the block ends. Prints their logs after a failure."""
-    with tempfile.TemporaryDirectory(prefix="kvstore-") as home, ExitStack() as stack:
+def logs_on_failure(nodes: Sequence[Node]) -> Iterator[None]:
+    """Prints the end of each node's log if the block fails."""
+    try:
+        yield
+    except BaseException:
+        for node in nodes:
+            print(f"--- log of {node.name} ---\n{node.log_tail(10_000)}", file=sys.stderr)
+        raise
+
+
+@contextmanager
+def cluster(
+    binary: str, size: int = 1, settings: Sequence[str] = (), parent: Path | None = None, timeout: float = SETUP_TIMEOUT
+) -> Iterator[list[Node]]:
+    """Runs ready kvstore nodes in a temporary directory below `parent` until the block ends. Prints their logs after a failure."""
+    with tempfile.TemporaryDirectory(prefix="kvstore-", dir=parent) as home, ExitStack() as stack:
         nodes = [Node(f"n{index}", Path(home), Path(home)) for index in range(size)]
-        try:
+        with logs_on_failure(nodes):
             for node in nodes:
                 node.start(serve_command(binary, node, nodes, settings), stack)
-            wait_ready(nodes)
+            wait_ready(nodes, timeout)
             yield nodes
-        except BaseException:
-            for node in nodes:
-                print(f"--- log of {node.name} ---\n{node.log_tail(10_000)}", file=sys.stderr)
-            raise

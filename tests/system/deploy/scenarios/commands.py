@@ -1,8 +1,9 @@
 """Runs shell commands, and waits for conditions."""
 
 import subprocess
-import time
 from collections.abc import Callable
+
+from tests.system import harness
 
 COMMAND_SECONDS_MAX = 900
 WAIT_SECONDS_MAX = 300
@@ -29,13 +30,4 @@ def expect_failure(command: str, message: str) -> None:
 
 def wait_until[T](what: str, probe: Callable[[], T]) -> T:
     """Returns the first true result of `probe`. Failed commands and connections count as false."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    last_error: Exception | None = None
-    while time.monotonic() < deadline:
-        try:
-            if result := probe():
-                return result
-        except (CommandError, OSError) as error:
-            last_error = error
-        time.sleep(2)
-    raise AssertionError(f"timed out waiting until {what}") from last_error
+    return harness.wait_until(what, probe, WAIT_SECONDS_MAX, 2, retry_on=(CommandError, OSError))
