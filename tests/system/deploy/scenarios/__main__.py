@@ -17,18 +17,17 @@ from typing import NoReturn
 
 from tests.system.deploy.scenarios import chart, cluster, image, manifests, sandbox, service_unit
 from tests.system.deploy.scenarios.commands import CommandError, shell
-from tests.system.deploy.scenarios.procedures import LAST_RELEASE, RELEASE_0_5
+from tests.system.deploy.scenarios.procedures import LAST_COMMIT
 from tests.system.harness import ROOT
 
 SCENARIOS = {
     scenario.__name__.replace("_", "-"): scenario
     for scenario in (
         chart.smoke, chart.routine, chart.upgrade, chart.lost_majority, chart.encryption, chart.restore, chart.released_values,
-        chart.chart_0_5, chart.image_0_5, manifests.manifests, manifests.secured_manifests, manifests.kustomization,
-        service_unit.systemd,
+        manifests.manifests, manifests.secured_manifests, manifests.kustomization, service_unit.systemd,
     )
 }
-EARLIER_RELEASES = {"upgrade": LAST_RELEASE, "released-values": LAST_RELEASE, "chart-0-5": RELEASE_0_5, "image-0-5": RELEASE_0_5}
+NEED_LAST_RELEASE = ("upgrade", "released-values")
 NOT_RUN = 77
 DIAGNOSIS = """
     kubectl get pods --output wide; kubectl events --types Warning | tail -n 15
@@ -47,8 +46,8 @@ def run_in_sandbox(name: str) -> bool:
     (home / "bin").mkdir()
     (home / "bin/kvstore").symlink_to(home / "binary")
     (home / "binary").symlink_to(Path(os.environ.get("KVSTORE", ROOT / "target/release/kvstore")).resolve(strict=True))
-    if release := EARLIER_RELEASES.get(name):
-        (home / "earlier-release").symlink_to(shell(f"{ROOT}/scripts/build-earlier-release {release.commit}"))
+    if name in NEED_LAST_RELEASE:
+        (home / "earlier-release").symlink_to(shell(f"{ROOT}/scripts/build-earlier-release {LAST_COMMIT}"))
 
     path = f"{shell(f'{ROOT}/.ci/kubernetes-tools --node')}:{home}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
     started = time.monotonic()

@@ -112,14 +112,12 @@ def routine() -> None:
     installation.verify()
 
 
-def upgrade(release: procedures.Release = procedures.LAST_RELEASE) -> None:
+def upgrade() -> None:
     """The last release's chart and image are upgraded, first with invalid settings, and then the cluster is secured."""
     installation = Installation("upgrade")
-    procedures.prepare_release(release)
+    procedures.prepare_last_release()
     create_cluster_secret()
     shell(f"helm install kvstore old/{CHART} --set config.kvstore.limits.watchers=12345 --wait")
-    if release == procedures.RELEASE_0_5:
-        manual.run("upgrading.md", "Upgrading from 0.5.0")
 
     with installation.checked_writes("failed upgrade", may_fail=True):
         shell(f"{UPGRADE} {INSECURE} {INVALID} --no-hooks")
@@ -130,7 +128,7 @@ def upgrade(release: procedures.Release = procedures.LAST_RELEASE) -> None:
     with installation.checked_writes("upgrade"):
         shell(f"{UPGRADE} {INSECURE} --wait")
         kvstore("cluster upgrade --now")
-    assert release.version not in kvstore("--version")
+    assert procedures.LAST_VERSION not in kvstore("--version")
     assert "12345" in kvstore("config | grep limits.watchers")
     wait_for_protection()
 
@@ -146,11 +144,6 @@ def upgrade(release: procedures.Release = procedures.LAST_RELEASE) -> None:
 
     installation.token = "invalid"
     assert installation.write().startswith("401")
-
-
-def chart_0_5() -> None:
-    """Like upgrade, from release 0.5.0, whose pods need their ConfigMap until they are replaced."""
-    upgrade(procedures.RELEASE_0_5)
 
 
 def lost_majority() -> None:
@@ -228,16 +221,16 @@ def restore() -> None:
     wait_for_restore_point("after")
 
 
-def released_values(release: procedures.Release = procedures.LAST_RELEASE) -> None:
+def released_values() -> None:
     """With Helm 3, values that pin the last release's image keep working, and so do backups to a shared volume."""
     installation = Installation("released")
-    procedures.prepare_release(release)
+    procedures.prepare_last_release()
     create_cluster_secret()
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     cluster.create({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "shared"}, "spec": claim})
 
     backups = "--set backup.existingClaim=shared,backup.every=7d,backup.keep.daily=123"
-    shell(f"helm3 install kvstore {CHART} {INSECURE} {backups} --set image.tag={release.version} --wait")
+    shell(f"helm3 install kvstore {CHART} {INSECURE} {backups} --set image.tag={procedures.LAST_VERSION} --wait")
     wait_for_backup("/mnt/backups/kvstore")
     assert json.loads(kvstore("backup schedule -o json"))["keep"]["daily"] == 123
 
@@ -245,8 +238,3 @@ def released_values(release: procedures.Release = procedures.LAST_RELEASE) -> No
         shell(f"helm3 upgrade kvstore {CHART} {INSECURE} {backups} --set backup.every=0 --wait")
     assert not json.loads(kvstore("backup schedule -o json")).get("everySeconds")
     wait_for_protection()
-
-
-def image_0_5() -> None:
-    """Like released-values, with the image of release 0.5.0, which has no controller."""
-    released_values(procedures.RELEASE_0_5)

@@ -1,28 +1,20 @@
 """Faults and procedures that the chart and the manifests have in common."""
 
 from pathlib import Path
-from typing import NamedTuple
 
 from tests.system.deploy.scenarios import image, manual
 from tests.system.deploy.scenarios.commands import shell, wait_until
 from tests.system.deploy.scenarios.installation import Installation, delete_pods, get, kvstore, lose_volumes, wait_for_log, wait_for_pods, wait_for_protection
 from tests.system.harness import ROOT
 
-
-class Release(NamedTuple):
-    version: str
-    commit: str
+LAST_VERSION = "0.7.0"
+LAST_COMMIT = "f680c77a"
 
 
-LAST_RELEASE = Release("0.7.0", "f680c77a")
-# The chart has special cases for this release, which has no controller and keeps its settings in a shared ConfigMap.
-RELEASE_0_5 = Release("0.5.0", "103adcfc")
-
-
-def prepare_release(release: Release) -> None:
-    """Builds an earlier release's image, and extracts its deployment files to the directory `old`."""
-    shell(f"mkdir old; git -C {ROOT} archive {release.commit} deploy Dockerfile | tar -x -C old")
-    image.build(Path("old/Dockerfile").read_text(), [f"kvstore:{release.version}"], Path.home() / "earlier-release")
+def prepare_last_release() -> None:
+    """Builds the last release's image, and extracts its deployment files to the directory `old`."""
+    shell(f"mkdir old; git -C {ROOT} archive {LAST_COMMIT} deploy Dockerfile | tar -x -C old")
+    image.build(Path("old/Dockerfile").read_text(), [f"kvstore:{LAST_VERSION}"], Path.home() / "earlier-release")
 
 
 def restart_pod(pod: int) -> None:
