@@ -133,8 +133,7 @@ impl ActivitySampler {
 
         let covered = windows.started.elapsed() + WINDOW * u32::from(windows.has_previous);
         let seconds = covered.as_secs_f64().max(1.0);
-        let mut report = GetActivityResponse::default();
-        report.window_seconds = seconds;
+        let mut report = GetActivityResponse { window_seconds: seconds, ..Default::default() };
         for window in [&windows.previous, &windows.current] {
             report.keys.extend(window.keys.0.iter().map(|counter| counter.rates(seconds)));
             report.users.extend(window.users.0.iter().map(|counter| counter.rates(seconds)));
@@ -212,12 +211,13 @@ impl Summary {
 
 impl Counter {
     fn rates(&self, seconds: f64) -> Activity {
-        let mut activity = Activity::default();
-        activity.name = self.name.text();
-        activity.reads_per_second = self.reads / seconds;
-        activity.writes_per_second = self.writes / seconds;
-        activity.written_bytes_per_second = self.written_bytes / seconds;
-        activity
+        Activity {
+            name: self.name.text(),
+            reads_per_second: self.reads / seconds,
+            writes_per_second: self.writes / seconds,
+            written_bytes_per_second: self.written_bytes / seconds,
+            ..Default::default()
+        }
     }
 }
 

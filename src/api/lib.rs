@@ -21,11 +21,6 @@
 //! `kvstore.limits.deadline-max`. hyper drops a handler when its client disconnects. This is safe,
 //! because a proposed write is owned by its shard.
 
-#![allow(
-    clippy::return_self_not_must_use,
-    reason = "most items are public only for the other internal crates"
-)]
-
 mod activity;
 pub mod admin;
 pub mod call;

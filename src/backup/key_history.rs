@@ -63,9 +63,11 @@ pub(super) fn load_request(catalog: &HistoryCatalog, run: u64) -> LoadHistoryPol
         loaded
     };
 
-    let mut request = LoadHistoryPoliciesRequest::default();
-    request.run = run;
-    request.policies = catalog.policies.iter().map(convert).collect();
+    let mut request = LoadHistoryPoliciesRequest {
+        run,
+        policies: catalog.policies.iter().map(convert).collect(),
+        ..Default::default()
+    };
     if !catalog.times.is_empty() {
         let mut records = Vec::new();
         catalog.times.put(&mut records);

@@ -93,9 +93,7 @@ pub use self::copy::{
 };
 pub use self::create::{BackupSummary, Consistency, create, create_with};
 pub use self::etcd_mode::etcd_mode_of;
-pub use self::live_restore::{
-    ConflictPolicy, LiveRestore, PrefixRestore, RestorePlan, restore_part,
-};
+pub use self::live_restore::{ConflictPolicy, LiveRestore, PrefixRestore, RestorePlan};
 pub use self::load::{LoadRow, RestoreProgress};
 pub use self::load_etcd::record_digest;
 pub use self::manifest::BackupManifest;
@@ -106,7 +104,7 @@ pub use self::prepared::{
     BackupListing, CorruptFile, VerifiedBackup, VerifyReport, check, list, newest, read_manifest,
 };
 pub use self::prune::{PruneSummary, Retention, prune, prune_cluster};
-pub use self::restore::{RestoreReport, RestoreSummary, give_up, load_all, preview_all, restore};
+pub use self::restore::{RestoreReport, give_up, load_all, preview_all};
 pub use self::schedule::Scheduler;
 pub use self::settings::{SavedSettings, continuous_status};
 pub use self::target::BackupTarget;

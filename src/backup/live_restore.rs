@@ -28,7 +28,7 @@ use tokio::sync::mpsc::channel;
 pub use self::plan::RestorePlan;
 use super::aging::Aging;
 use super::etcd_mode::{check_row, etcd_mode_of};
-use super::restore::{RestoreReport, RestoreSummary, Row, give_up, joined, read};
+use super::restore::{RestoreReport, Row, give_up, joined, read};
 use super::{BackupError, Progress, VerifiedBackup};
 
 /// Maximum in-flight writes.
@@ -95,22 +95,6 @@ pub struct LiveRestore {
 enum Write {
     Put(PutRequest),
     Delete(DeleteRequest),
-}
-
-/// Restores the keys under a prefix into a running cluster.
-///
-/// # Errors
-///
-/// FAILED_PRECONDITION if keys already exist and the policy is [`ConflictPolicy::Refuse`].
-pub async fn restore_part(
-    client: &Client,
-    prepared: Arc<VerifiedBackup>,
-    part: PrefixRestore,
-    progress: Arc<dyn Progress>,
-) -> Result<RestoreSummary, BackupError> {
-    let aging = Aging::new(&prepared, true);
-    let restore = LiveRestore { backup: prepared, part, aging, progress };
-    restore.run(client).await.map(RestoreSummary::from)
 }
 
 impl LiveRestore {

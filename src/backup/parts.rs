@@ -181,11 +181,11 @@ fn loaded_row(key: String, value: Value, meta: &RecordMeta) -> LoadedRow {
 
 /// Builds the message that loads a document into a cluster in etcd mode.
 pub fn loaded_etcd_row(key: String, value: Value, meta: &RecordMeta) -> LoadedEtcdRow {
-    let mut loaded = LoadedEtcdRow::default();
-    loaded.row = Some(loaded_row(key, value, meta));
-    loaded.create_revision = meta.create_revision;
-    loaded.writes = meta.writes;
-    loaded
+    LoadedEtcdRow {
+        row: Some(loaded_row(key, value, meta)),
+        create_revision: meta.create_revision,
+        writes: meta.writes,
+    }
 }
 
 fn request_ids(

@@ -44,15 +44,6 @@ use super::{BackupError, Progress, etcd_mode, key_group_rule, key_history, lease
 /// Maximum number of parts (batches of rows) that wait to be sent to one target shard.
 const WAITING_MAX: usize = 2;
 
-/// The result of a restore.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RestoreSummary {
-    /// The number of keys written, including those loaded by an interrupted restore.
-    pub keys: u64,
-    /// The number of existing keys that were left unchanged.
-    pub kept: u64,
-}
-
 /// What a restore has done, or would do.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RestoreReport {
@@ -74,12 +65,6 @@ pub struct RestoreReport {
     pub history_policies: u64,
     /// Only a full restore recreates quotas.
     pub quotas: RestoredQuotas,
-}
-
-impl From<RestoreReport> for RestoreSummary {
-    fn from(report: RestoreReport) -> Self {
-        Self { keys: report.keys, kept: report.kept }
-    }
 }
 
 /// A document read from a backup.
@@ -212,24 +197,13 @@ fn count_rows(prepared: &VerifiedBackup, aging: Aging) -> Result<RestoreReport, 
     Ok(report)
 }
 
-/// Restores a full backup into an empty cluster. The cluster is serving when this returns.
+/// Loads a full backup into an empty cluster. Leaves the cluster in loading mode, and returns the
+/// request that ends it.
 ///
 /// # Errors
 ///
 /// FAILED_PRECONDITION if the cluster holds keys. After any other failure the cluster stays in
 /// loading mode: call this again to resume, or [`give_up`] to abort.
-pub async fn restore(
-    client: &Client,
-    prepared: Arc<VerifiedBackup>,
-    progress: Arc<dyn Progress>,
-) -> Result<RestoreSummary, BackupError> {
-    let aging = Aging::new(&prepared, true);
-    let (report, end) = load_all(client, prepared, aging, progress).await?;
-    client.end_restore(end).await?;
-    Ok(report.into())
-}
-
-/// Like [`restore`], but leaves the cluster in loading mode, and returns the request that ends it.
 pub fn load_all(
     client: &Client,
     prepared: Arc<VerifiedBackup>,
@@ -262,18 +236,12 @@ pub fn load_all(
                             .await?;
                     }
                     PartRows::EtcdDocuments(rows) => {
-                        let mut request = LoadEtcdRowsRequest::default();
-                        request.run = run;
-                        request.number = number;
-                        request.rows = rows;
+                        let request =
+                            LoadEtcdRowsRequest { run, number, rows, ..Default::default() };
                         client.load_etcd_rows(request).await?;
                     }
                     PartRows::History(records) => {
-                        let mut request = LoadHistoryRequest::default();
-                        request.run = run;
-                        request.slice = slice;
-                        request.number = number;
-                        request.records = records;
+                        let request = LoadHistoryRequest { run, slice, number, records };
                         client.load_history(request).await?;
                     }
                     PartRows::Leases(leases) => {

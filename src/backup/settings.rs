@@ -27,8 +27,7 @@ pub struct SavedSettings {
 
 /// Returns the settings and the error of continuous backup, which earlier releases do not have.
 pub async fn continuous_status(client: &Client) -> Result<GetContinuousBackupResponse, Failure> {
-    let mut request = GetContinuousBackupRequest::default();
-    request.settings_only = true;
+    let request = GetContinuousBackupRequest { settings_only: true, ..Default::default() };
 
     match client.get_continuous_backup(request).await {
         // Users who may only observe can read the schedule, but not this.
@@ -45,7 +44,7 @@ impl SavedSettings {
     /// Reads the current settings of a cluster.
     pub async fn of_cluster(client: &Client) -> Result<Self, Failure> {
         let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
-        let mut saved = Self::from(ClusterSettings::from(settings.unwrap_or_default()));
+        let mut saved = Self::from(settings.unwrap_or_default());
 
         if saved.every_seconds > 0 {
             let continuous = continuous_status(client).await?.settings;

@@ -27,9 +27,8 @@ pub(super) struct ActivityArgs {
 
 impl ActivityArgs {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let mut request = GetActivityRequest::default();
-        request.limit = Some(self.limit);
-        request.node = self.node.unwrap_or_default();
+        let request =
+            GetActivityRequest { limit: Some(self.limit), node: self.node.unwrap_or_default() };
         let activity = self.look.connection.client().get_activity(request).await?;
         if self.look.form.is_json() {
             return output.json(&to_json(&activity));

@@ -106,8 +106,7 @@ pub(super) async fn cluster_health(client: &Client) -> Result<GetClusterHealthRe
 pub(super) async fn cluster_health_with_links(
     client: &Client,
 ) -> Result<GetClusterHealthResponse, Failure> {
-    let mut request = GetClusterHealthRequest::default();
-    request.all_links = true;
+    let request = GetClusterHealthRequest { all_links: true, ..Default::default() };
     request_health(client, request).await
 }
 

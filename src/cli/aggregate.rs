@@ -80,18 +80,19 @@ impl Aggregate {
             return Err(Error::Usage(message.to_owned()));
         }
 
-        let mut request = AggregateRequest::default();
-        request.start_key = query.start_key;
-        request.end_key = query.end_key;
-        request.prefix = query.prefix;
-        request.filter = query.filter;
-        request.membership = query.membership;
-        request.ignore_case = query.ignore_case;
-        request.as_time = query.as_time;
-        request.index = query.index;
-        request.explain = query.explain;
-
-        request.fields = self.fields.concat();
+        let mut request = AggregateRequest {
+            start_key: query.start_key,
+            end_key: query.end_key,
+            prefix: query.prefix,
+            filter: query.filter,
+            membership: query.membership,
+            ignore_case: query.ignore_case,
+            as_time: query.as_time,
+            index: query.index,
+            explain: query.explain,
+            fields: self.fields.concat(),
+            ..Default::default()
+        };
         request.group_by.clone_from(&self.group_by);
         request.consistency = self.reading.consistency();
         Ok(request)

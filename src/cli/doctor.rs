@@ -185,10 +185,8 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
         Err(failure) => return Err(failure.into()),
     };
 
-    let mut request = GetClusterHealthRequest::default();
-    request.all_links = true;
-    request.recommend_shards = true;
-    request.check_lag = true;
+    let request =
+        GetClusterHealthRequest { all_links: true, recommend_shards: true, check_lag: true };
 
     let membership = client.list_nodes(ListNodesRequest {}).await?;
     let nodes = membership.nodes;

@@ -52,10 +52,11 @@ pub(super) struct Events {
 impl Events {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let now_ms = SystemClock.now().as_millis();
-        let mut request = ListEventsRequest::default();
-        request.limit = self.limit;
-        request.kinds = self.kind;
-        request.since_ms = self.since.map_or(0, |it| now_ms.saturating_sub(u64::from(it) * 1_000));
+        let request = ListEventsRequest {
+            limit: self.limit,
+            kinds: self.kind,
+            since_ms: self.since.map_or(0, |it| now_ms.saturating_sub(u64::from(it) * 1_000)),
+        };
 
         let client = self.look.connection.client();
         let list = match client.list_events(request.clone()).await {
@@ -142,9 +143,11 @@ mod tests {
 
     #[test]
     fn row_has_milliseconds_and_no_control_characters() {
-        let mut event = ClusterEvent::default();
-        event.time_ms = 1_798_450_860_100;
-        event.text = "a\n\u{1b}[2J".to_owned();
+        let event = ClusterEvent {
+            time_ms: 1_798_450_860_100,
+            text: "a\n\u{1b}[2J".to_owned(),
+            ..Default::default()
+        };
         assert_eq!(to_row(&event), ["2026-12-28T09:41:00.100Z", "", "", "-", r"a\n\u001b[2J"]);
     }
 }

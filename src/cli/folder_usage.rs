@@ -29,10 +29,11 @@ pub(super) struct Usage {
 
 impl Usage {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let mut request = GetUsageRequest::default();
-        request.prefix = self.prefix.unwrap_or_default();
-        request.delimiter = self.delimiter.to_string();
-        request.limit = Some(self.limit);
+        let request = GetUsageRequest {
+            prefix: self.prefix.unwrap_or_default(),
+            delimiter: self.delimiter.to_string(),
+            limit: Some(self.limit),
+        };
         let usage = self.look.connection.client().get_usage(request).await?;
 
         if !self.look.form.is_json() {
@@ -84,13 +85,9 @@ mod tests {
 
     #[test]
     fn estimates_are_marked_and_names_stay_on_one_line() {
-        let mut folder = FolderUsage::default();
-        folder.prefix = "a\n/".to_owned();
-        folder.keys = 7;
-        folder.bytes = 3 << 19;
-        folder.estimated = true;
-        let mut usage = GetUsageResponse::default();
-        usage.total = Some(folder.clone());
+        let folder =
+            FolderUsage { prefix: "a\n/".to_owned(), keys: 7, bytes: 3 << 19, estimated: true };
+        let mut usage = GetUsageResponse { total: Some(folder.clone()), ..Default::default() };
         usage.folders.push(folder);
 
         let rows = table(&usage, Notation::Native);

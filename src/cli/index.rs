@@ -141,13 +141,14 @@ pub(super) struct Create {
 impl Create {
     async fn run(self, output: &mut Output) -> Result<()> {
         let fields: Vec<_> = self.fields.into_iter().flatten().chain(self.field).collect();
-        let mut request = CreateIndexRequest::default();
-        request.name = self.name;
-        request.prefix = self.prefix.unwrap_or_default();
-        request.pattern = self.pattern.unwrap_or_default();
-        request.fields = fields.iter().map(Field::to_string).collect();
-        request.segments = self.segments.unwrap_or(0);
-        request.delimiter = self.delimiter.map_or_default(String::from);
+        let request = CreateIndexRequest {
+            name: self.name,
+            prefix: self.prefix.unwrap_or_default(),
+            pattern: self.pattern.unwrap_or_default(),
+            fields: fields.iter().map(Field::to_string).collect(),
+            segments: self.segments.unwrap_or(0),
+            delimiter: self.delimiter.map_or_default(String::from),
+        };
 
         let client = self.connection.client();
         if !self.yes {
@@ -336,10 +337,8 @@ mod tests {
 
     #[test]
     fn unavailable_shards_are_not_reported_as_building() {
-        let mut index = Index::default();
-        index.shards = 16;
-        index.shards_ready = 15;
-        index.documents_backfilled = 1;
+        let mut index =
+            Index { shards: 16, shards_ready: 15, documents_backfilled: 1, ..Default::default() };
         assert_eq!(state(&index), "building (15 of 16 shards ready, 1 document indexed)");
 
         index.shards_unavailable = 1;

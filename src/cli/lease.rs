@@ -187,9 +187,8 @@ async fn revoke_all(
     dry_run: bool,
     leases: &mut u64,
 ) -> Result<(), Failure> {
-    let mut request = RevokeLeasesRequest::default();
-    request.owner = Some(owner.to_owned());
-    request.dry_run = dry_run;
+    let mut request =
+        RevokeLeasesRequest { owner: Some(owner.to_owned()), dry_run, ..Default::default() };
     loop {
         let page = client.revoke_leases(request.clone()).await?;
         *leases += page.leases;

@@ -145,8 +145,8 @@ mod tests {
 
     #[test]
     fn notice_has_the_countdown_or_the_reason_for_waiting() {
-        let mut split = PendingSplit::default();
-        split.waiting_for = "node n2 is down".to_owned();
+        let mut split =
+            PendingSplit { waiting_for: "node n2 is down".to_owned(), ..Default::default() };
         assert!(notice(&split).starts_with("a split is pending: node n2 is down; to postpone"));
 
         split.shards = 16;

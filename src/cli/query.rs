@@ -141,18 +141,22 @@ mod tests {
 
     #[test]
     fn plan_combines_pages_that_used_an_index_and_a_scan() {
-        let mut first = QueryPlan::default();
-        first.shards_read = 4;
-        first.shards_scanned = 3;
-        first.scan_reason = "building".to_owned();
-        first.rows_examined = 90;
-        first.rows_skipped = 2;
-        let mut second = QueryPlan::default();
-        second.indexes = vec!["by-age".to_owned()];
-        second.shards_read = 2;
-        second.rows_examined = 10;
-        second.entries_examined = 12;
-        second.rows_skipped = 3;
+        let first = QueryPlan {
+            shards_read: 4,
+            shards_scanned: 3,
+            scan_reason: "building".to_owned(),
+            rows_examined: 90,
+            rows_skipped: 2,
+            ..Default::default()
+        };
+        let second = QueryPlan {
+            indexes: vec!["by-age".to_owned()],
+            shards_read: 2,
+            rows_examined: 10,
+            entries_examined: 12,
+            rows_skipped: 3,
+            ..Default::default()
+        };
 
         let mut plan = Plan { matches: 7, ..Plan::default() };
         plan.add(first);

@@ -115,12 +115,13 @@ fn parse_size(text: &str) -> std::result::Result<u64, &'static str> {
 
 impl Set {
     async fn run(self, output: &mut Output) -> Result<()> {
-        let mut request = SetQuotaRequest::default();
-        request.prefix = self.scope.prefix();
-        request.pattern = self.scope.pattern.clone().unwrap_or_default();
-        request.delimiter = self.delimiter.clone().unwrap_or_default();
-        request.max_bytes = self.max_bytes;
-        request.max_keys = self.max_keys;
+        let request = SetQuotaRequest {
+            prefix: self.scope.prefix(),
+            pattern: self.scope.pattern.clone().unwrap_or_default(),
+            delimiter: self.delimiter.clone().unwrap_or_default(),
+            max_bytes: self.max_bytes,
+            max_keys: self.max_keys,
+        };
 
         let client = self.common.connection.client();
         if self.confirmation.dry_run {
@@ -232,9 +233,10 @@ pub(super) struct Delete {
 
 impl Delete {
     async fn run(self, output: &mut Output) -> Result<()> {
-        let mut request = DeleteQuotaRequest::default();
-        request.prefix = self.scope.prefix();
-        request.pattern = self.scope.pattern.unwrap_or_default();
+        let request = DeleteQuotaRequest {
+            prefix: self.scope.prefix(),
+            pattern: self.scope.pattern.unwrap_or_default(),
+        };
         let name = shown(request.prefix.as_deref().unwrap_or(&request.pattern), output.notation);
         let kind = if request.prefix.is_some() { "prefix" } else { "pattern" };
 
@@ -276,9 +278,11 @@ impl Tenants {
     /// Prints each page as it arrives, so the columns are aligned only within a page.
     async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.common.connection.client();
-        let mut request = ListTenantsRequest::default();
-        request.prefix = self.prefix.unwrap_or_default();
-        request.limit = Some(10_000);
+        let mut request = ListTenantsRequest {
+            prefix: self.prefix.unwrap_or_default(),
+            limit: Some(10_000),
+            ..Default::default()
+        };
 
         let mut rows = vec![row([
             "TENANT", "KEYS", "MAX-KEYS", "SIZE", "MAX-SIZE", "INDEXES", "HISTORY", "USED", "STATE",

@@ -115,22 +115,24 @@ impl SelectionArgs {
         assert!(range.delimiter.is_empty(), "`check_for_delimiter` rejects the combination");
 
         let range = range.clone();
-        let mut request = QueryRequest::default();
-        request.start_key = range.start_key;
-        request.end_key = range.end_key;
-        request.prefix = range.prefix.unwrap_or_default();
-        request.filter = range.filter;
-        request.membership = self.split_tests().1;
-        request.ignore_case = self.ignore_case.concat();
-        request.as_time = self.as_time.concat();
-        request.index = self.index.clone().unwrap_or_default();
-        request.reverse = range.reverse;
-        request.limit = range.limit;
-        request.page_token = range.page_token;
-        request.consistency = range.consistency;
-        request.keys_only = range.keys_only;
-        request.fields = range.fields;
-        request.explain = self.explain;
+        let mut request = QueryRequest {
+            start_key: range.start_key,
+            end_key: range.end_key,
+            prefix: range.prefix.unwrap_or_default(),
+            filter: range.filter,
+            membership: self.split_tests().1,
+            ignore_case: self.ignore_case.concat(),
+            as_time: self.as_time.concat(),
+            index: self.index.clone().unwrap_or_default(),
+            reverse: range.reverse,
+            limit: range.limit,
+            page_token: range.page_token,
+            consistency: range.consistency,
+            keys_only: range.keys_only,
+            fields: range.fields,
+            explain: self.explain,
+            ..Default::default()
+        };
 
         match self.order_by.concat().as_slice() {
             // Release 0.4.0 has `order_by`, but not `sort`.

@@ -146,8 +146,7 @@ impl SplitArgs {
     }
 
     async fn postpone(&self, client: &Client, seconds: u32, output: &mut Output) -> Result<()> {
-        let mut request = PostponeSplitRequest::default();
-        request.seconds = seconds;
+        let request = PostponeSplitRequest { seconds };
         let until_ms = match client.postpone_split(request).await {
             Err(failure) if failure.is_unimplemented() => {
                 let message = "the node runs an earlier release, which cannot postpone the split; upgrade it, or restart a node with kvstore.hash-ring.split: manual";
@@ -190,9 +189,7 @@ async fn predict(
     client: &Client,
     split: SplitClusterRequest,
 ) -> Result<PredictSplitResponse, Failure> {
-    let mut request = PredictSplitRequest::default();
-    request.shards = split.shards;
-    request.key_groups = split.key_groups;
+    let request = PredictSplitRequest { shards: split.shards, key_groups: split.key_groups };
     client.predict_split(request).await
 }
 

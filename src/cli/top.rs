@@ -52,8 +52,8 @@ impl Top {
                 return Ok(Screen { overview, requests: None });
             }
 
-            let mut request = GetActivityRequest::default();
-            request.limit = Some(REQUEST_ROWS.into());
+            let request =
+                GetActivityRequest { limit: Some(REQUEST_ROWS.into()), ..Default::default() };
             let busiest = client.get_activity(request).await?;
             let mut slow: ListSlowResponse = client.list_slow(ListSlowRequest {}).await?;
             slow.calls.truncate(REQUEST_ROWS.into());

@@ -478,18 +478,6 @@ impl Error {
     pub const fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after
     }
-
-    /// Converts the storage error of a failed **write** to OUTCOME_UNKNOWN, because the write may
-    /// have been applied despite the error.
-    pub fn from_failed_write(error: &engine::Error) -> Self {
-        // The engine does not know how much of the write reached the disk.
-        Self::new(
-            Reason::OutcomeUnknown,
-            format!(
-                "the write may or may not survive a restart, and this node no longer accepts writes: {error}"
-            ),
-        )
-    }
 }
 
 impl From<engine::Error> for Error {

@@ -3,8 +3,7 @@
 #![allow(
     clippy::len_without_is_empty,
     clippy::new_without_default,
-    clippy::return_self_not_must_use,
-    reason = "most items are public only for the other internal crates"
+    reason = "most items are public only for the crates above"
 )]
 
 pub mod budget;

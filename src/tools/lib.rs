@@ -4,11 +4,6 @@
 //! Unlike `kvstore-cli`, this crate is optimized in the `release` profile. Its entry points return
 //! boxed futures, because an `async fn` is compiled in the crate that awaits it.
 
-#![allow(
-    clippy::return_self_not_must_use,
-    reason = "most items are public only for the other internal crates"
-)]
-
 pub mod args;
 pub mod batch;
 pub mod changes;

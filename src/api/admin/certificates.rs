@@ -48,8 +48,7 @@ impl Api {
         };
         let result = self.change_users(caller, audit_target(&request.id), revoke).await?;
 
-        let mut response = RevokeCertificateResponse::default();
-        response.pending = result.pending;
+        let response = RevokeCertificateResponse { pending: result.pending };
         Ok(response)
     }
 
@@ -64,9 +63,8 @@ impl Api {
         };
         let result = self.change_users(caller, audit_target(&request.id), reinstate).await?;
 
-        let mut response = ReinstateCertificateResponse::default();
-        response.reinstated = result.done;
-        response.pending = result.pending;
+        let response =
+            ReinstateCertificateResponse { reinstated: result.done, pending: result.pending };
         Ok(response)
     }
 
@@ -94,8 +92,7 @@ impl Api {
         };
         let result = self.change_users(caller, &request.user, allow).await?;
 
-        let mut response = AllowCertificatesResponse::default();
-        response.pending = result.pending;
+        let response = AllowCertificatesResponse { pending: result.pending };
         Ok(response)
     }
 
@@ -122,8 +119,7 @@ impl Api {
         let mut response = ListCertificateRulesResponse::default();
 
         for (id, Revocation { comment, changed }) in &rules.revoked {
-            let mut revoked = RevokedCertificate::default();
-            revoked.id = id.to_string();
+            let mut revoked = RevokedCertificate { id: id.to_string(), ..Default::default() };
             revoked.comment.clone_from(comment);
             revoked.changed = Some(Change { by: changed.by.clone(), at_ms: changed.at });
             response.revoked.push(revoked);

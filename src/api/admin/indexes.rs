@@ -115,8 +115,7 @@ impl Api {
             let (dropped, _) =
                 self.change_catalog::<IndexCatalog>(router, &remove, &audit, &call).await?;
 
-            let mut response = DropIndexResponse::default();
-            response.dropped = dropped;
+            let response = DropIndexResponse { dropped };
             Ok(response)
         })
         .await

@@ -87,9 +87,11 @@ fn response(state: &ClusterState, layout: ShardLayout) -> SplitClusterResponse {
 #[expect(clippy::cast_precision_loss, reason = "an approximate fraction for display")]
 pub async fn describe(node: &Node, state: &ClusterState) -> Option<Resharding> {
     let layout = state.next_groups()?.layout;
-    let mut resharding = Resharding::default();
-    resharding.shards = layout.shards;
-    resharding.key_groups = layout.key_groups.map(key_group_rule::encode);
+    let mut resharding = Resharding {
+        shards: layout.shards,
+        key_groups: layout.key_groups.map(key_group_rule::encode),
+        ..Default::default()
+    };
     if let Some(stall) = node.resharding_stall() {
         resharding.stalled_seconds = stall.duration.as_secs();
         resharding.stall_cause = stall.cause;

@@ -124,8 +124,8 @@ pub(super) async fn pipeline(
     let first = next_results(&mut running).await;
     let rest = (!running.is_empty()).then(|| finish_in_background(running));
     let messages = stream::iter(first).chain(stream::iter(rest).flatten()).map(|results| {
-        let mut message = PipelineResponse::default();
-        message.results = results.into_iter().map(|(result, _)| result).collect();
+        let message =
+            PipelineResponse { results: results.into_iter().map(|(result, _)| result).collect() };
         Ok(message)
     });
 
@@ -181,12 +181,7 @@ impl Pipeline {
         index: u32,
         call: PipelinedCall,
     ) -> BoxFuture<'static, ChargedResult> {
-        let result = move |outcome| {
-            let mut result = PipelinedResult::default();
-            result.index = index;
-            result.outcome = Some(outcome);
-            result
-        };
+        let result = move |outcome| PipelinedResult { index, outcome: Some(outcome) };
 
         let method = METHODS.iter().find(|(name, _)| *name == call.method);
         let is_allowed = call.request.len() <= self.api.limits().request_bytes;

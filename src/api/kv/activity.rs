@@ -113,12 +113,11 @@ mod tests {
 
     #[test]
     fn rates_add_up_and_large_writes_are_kept() {
-        let writes = |name: &str, rate, bytes| {
-            let mut activity = Activity::default();
-            activity.name = name.to_owned();
-            activity.writes_per_second = rate;
-            activity.written_bytes_per_second = bytes;
-            activity
+        let writes = |name: &str, rate, bytes| Activity {
+            name: name.to_owned(),
+            writes_per_second: rate,
+            written_bytes_per_second: bytes,
+            ..Default::default()
         };
         let hot = writes("hot", 60.0, 1.0);
         let large = writes("large", 2.0, 2e6);

@@ -71,8 +71,10 @@ impl Api {
 
         let mut totals = token.totals(&aggregation)?;
         let mut charge = GrowingCharge { memory: &call.memory, charge: None };
-        let mut response = AggregateResponse::default();
-        response.plan = request.explain.then(QueryPlan::default);
+        let mut response = AggregateResponse {
+            plan: request.explain.then(QueryPlan::default),
+            ..Default::default()
+        };
 
         // As in Query, the plan of an empty range could reveal the indexes of other users' keys.
         if !is_empty {
@@ -235,9 +237,11 @@ fn field_pointers(texts: &[String]) -> Result<Vec<Pointer>> {
 }
 
 fn group_message(group: &Group, pointers: &[String]) -> AggregateGroup {
-    let mut message = AggregateGroup::default();
-    message.value = group.value().map(str::to_owned);
-    message.count = group.count();
+    let mut message = AggregateGroup {
+        value: group.value().map(str::to_owned),
+        count: group.count(),
+        ..Default::default()
+    };
     message.fields.reserve_exact(pointers.len());
 
     for (pointer, summary) in pointers.iter().zip(group.summaries()) {

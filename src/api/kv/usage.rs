@@ -37,9 +37,11 @@ impl Api {
 
             // Keys that were not counted may be direct keys too.
             let is_estimate = report.direct.is_estimate || report.other.is_estimate;
-            let mut response = GetUsageResponse::default();
-            response.total = Some(describe(prefix, report.total()));
-            response.direct = Some(describe(prefix, Size { is_estimate, ..report.direct }));
+            let mut response = GetUsageResponse {
+                total: Some(describe(prefix, report.total())),
+                direct: Some(describe(prefix, Size { is_estimate, ..report.direct })),
+                ..Default::default()
+            };
             if report.other.keys > 0 || report.other.bytes > 0 {
                 response.other = Some(describe(prefix, report.other));
             }

@@ -329,12 +329,10 @@ impl Agent {
             let newest = &all[all.len().saturating_sub(WINDOWS_MAX)..];
             let gaps = describe_gaps(&target, &index, newest).await?;
 
-            let windows = newest.iter().map(|window| {
-                let mut described = RestorableWindow::default();
-                described.first_ms = window.first_ms;
-                described.last_ms = window.last_ms;
-                described.points = window.points;
-                described
+            let windows = newest.iter().map(|window| RestorableWindow {
+                first_ms: window.first_ms,
+                last_ms: window.last_ms,
+                points: window.points,
             });
             let valid_until = Instant::now() + started.elapsed() * LISTING_REUSE;
             let times_ms = index.restorable.iter().map(|point| point.time_ms).collect();
@@ -463,10 +461,11 @@ async fn describe_gaps(
     for window in windows {
         if let Some(from_ms) = covered_ms.filter(|covered_ms| *covered_ms < window.first_ms) {
             gaps.push(async move {
-                let mut gap = RestoreGap::default();
-                gap.from_ms = from_ms;
-                gap.until_ms = window.first_ms;
-                gap.cause = index.gap_cause(target, *window).await?.unwrap_or_default();
+                let gap = RestoreGap {
+                    from_ms,
+                    until_ms: window.first_ms,
+                    cause: index.gap_cause(target, *window).await?.unwrap_or_default(),
+                };
                 Ok(gap)
             });
         }

@@ -83,11 +83,7 @@ impl Revocations {
     }
 
     fn encode(&self, live: bool) -> BackupRevocations {
-        let mut encoded = BackupRevocations::default();
-        encoded.access = self.latest.to_json();
-        encoded.cluster = self.cluster.to_string();
-        encoded.live = live;
-        encoded
+        BackupRevocations { access: self.latest.to_json(), cluster: self.cluster.to_string(), live }
     }
 }
 
@@ -226,8 +222,7 @@ impl MetadataPlan {
         warn_pending_nodes(&result?.pending);
 
         if let Some(settings) = self.continuous {
-            let mut request = SetContinuousBackupRequest::default();
-            request.settings = Some(settings);
+            let request = SetContinuousBackupRequest { settings: Some(settings) };
             if let Err(failure) = client.set_continuous_backup(request).await {
                 print_message(&format!(
                     "not restored: continuous backup ({failure}); to restore it, run `kvstore backup schedule --continuous {}s --point-every {}s`",

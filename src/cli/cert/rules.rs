@@ -65,10 +65,11 @@ impl Revoke {
             ));
         }
 
-        let mut request = RevokeCertificateRequest::default();
-        request.id = id.to_string();
-        request.comment = comment(file.as_ref(), self.comment);
-        request.force = self.force;
+        let request = RevokeCertificateRequest {
+            id: id.to_string(),
+            comment: comment(file.as_ref(), self.comment),
+            force: self.force,
+        };
         let client = self.look.connection.client();
         let pending = client.revoke_certificate(request).await.map_err(explain)?.pending;
 
@@ -90,8 +91,7 @@ impl Reinstate {
     async fn run(self, output: &mut Output) -> Result<()> {
         let (id, _) = resolve(&self.certificate)?;
 
-        let mut request = ReinstateCertificateRequest::default();
-        request.id = id.to_string();
+        let request = ReinstateCertificateRequest { id: id.to_string() };
         let client = self.look.connection.client();
         let response = client.reinstate_certificate(request).await.map_err(explain)?;
         if !response.reinstated {

@@ -84,9 +84,7 @@ mod tests {
     use super::*;
 
     fn secured_node(active_key: &str) -> NodeEncryption {
-        let mut key = KeyUsage::default();
-        key.id = active_key.into();
-        key.active = true;
+        let key = KeyUsage { id: active_key.into(), active: true, ..Default::default() };
 
         let mut node = NodeEncryption::default();
         node.keys.push(key);

@@ -148,10 +148,8 @@ mod tests {
     fn network(reports: &[(&str, &str, &str)]) -> Network {
         let mut network = Network::default();
         for &(from, peer, state) in reports {
-            let mut link = PeerLink::default();
-            link.peer = peer.into();
-            link.state = state.into();
-            link.round_trip_seconds = Some(0.3);
+            let link =
+                PeerLink { peer: peer.into(), state: state.into(), round_trip_seconds: Some(0.3) };
             network.reports.entry(from.into()).or_default().push(link);
         }
         network
@@ -184,11 +182,7 @@ mod tests {
 
     #[test]
     fn links_of_an_older_release_are_inferred_from_reachability() {
-        let view = ["n1", "n2"].map(|id| {
-            let mut node = NodeHealth::default();
-            node.id = id.into();
-            node
-        });
+        let view = ["n1", "n2"].map(|id| NodeHealth { id: id.into(), ..Default::default() });
         let mut network = Network::default();
         network.add_view("n1", &view);
         network.add_view("n2", &view);

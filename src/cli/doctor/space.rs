@@ -52,8 +52,7 @@ impl LargestFolders {
         }
 
         let client = connection.client();
-        let mut request = GetUsageRequest::default();
-        request.limit = Some(FOLDERS_SHOWN);
+        let mut request = GetUsageRequest { limit: Some(FOLDERS_SHOWN), ..Default::default() };
         for _ in 0..LEVELS_MAX {
             let usage = match client.get_usage(request.clone()).await {
                 Ok(usage) => usage,
@@ -111,8 +110,7 @@ pub(super) async fn check_tenants(
 
     let mut full = FullestTenants::default();
     let mut near = FullestTenants::default();
-    let mut request = ListTenantsRequest::default();
-    request.limit = Some(PAGE_TENANTS);
+    let mut request = ListTenantsRequest { limit: Some(PAGE_TENANTS), ..Default::default() };
     let mut unchecked = None;
     for _ in 0..PAGES_MAX {
         let page = match client.list_tenants(request.clone()).await {

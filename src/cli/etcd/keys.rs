@@ -103,8 +103,7 @@ impl Command {
 
     /// Fails for an ordinary cluster, in which the converted keys would be other keys.
     async fn check_mode(&self) -> Result<GetKeyspaceResponse> {
-        let mut request = GetKeyspaceRequest::default();
-        request.revisions = matches!(self, Self::Revision(_));
+        let request = GetKeyspaceRequest { revisions: matches!(self, Self::Revision(_)) };
 
         let message = match self.connection().client().get_keyspace(request).await {
             Ok(keyspace) if keyspace.etcd_mode => return Ok(keyspace),

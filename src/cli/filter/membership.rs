@@ -18,12 +18,7 @@ pub(super) fn membership_test(text: &str) -> Option<Result<MembershipTest, Strin
         _ => return None,
     };
 
-    Some(test.map(|test| {
-        let mut membership = MembershipTest::default();
-        membership.pointer = pointer;
-        membership.test = Some(test);
-        membership
-    }))
+    Some(test.map(|test| MembershipTest { pointer, test: Some(test) }))
 }
 
 /// Like [`leading_field`], but a JSON Pointer ends at the first white space.

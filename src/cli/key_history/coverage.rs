@@ -44,9 +44,10 @@ impl Coverage {
 
     /// Returns a request for all past versions of the covered keys.
     pub(super) fn count_request(&self) -> CountVersionsRequest {
-        let mut request = CountVersionsRequest::default();
-        request.prefix = self.prefix();
-        request.pattern = self.pattern();
-        request
+        CountVersionsRequest {
+            prefix: self.prefix(),
+            pattern: self.pattern(),
+            ..Default::default()
+        }
     }
 }

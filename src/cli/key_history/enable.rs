@@ -56,12 +56,14 @@ pub(crate) struct Enable {
 
 impl Enable {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let mut request = EnableHistoryRequest::default();
-        request.prefix = self.coverage.prefix();
-        request.pattern = self.coverage.pattern();
-        request.delimiter = self.delimiter.clone().unwrap_or_default();
-        request.versions = self.versions;
-        request.keep_seconds = self.keep;
+        let request = EnableHistoryRequest {
+            prefix: self.coverage.prefix(),
+            pattern: self.coverage.pattern(),
+            delimiter: self.delimiter.clone().unwrap_or_default(),
+            versions: self.versions,
+            keep_seconds: self.keep,
+            ..Default::default()
+        };
 
         let client = self.common.connection.client();
         let mut writer = client.clone();

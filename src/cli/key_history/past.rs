@@ -18,9 +18,7 @@ pub(crate) async fn item_at(
     time_ms: u64,
     pointer: Option<&str>,
 ) -> Result<Item> {
-    let mut request = ReadAtRequest::default();
-    request.key = Some(key.to_owned());
-    request.time_ms = time_ms;
+    let request = ReadAtRequest { key: Some(key.to_owned()), time_ms, ..Default::default() };
 
     let version = client.read_at(request).await?.versions.pop().ok_or_else(|| {
         not_found(format!("KEY_NOT_FOUND: there was no key {key:?} at {}", format_time(time_ms)))
@@ -35,12 +33,14 @@ pub(crate) async fn page_at(
     range: &RangeRequest,
     time_ms: u64,
 ) -> Result<(Vec<Item>, String)> {
-    let mut request = ReadAtRequest::default();
-    request.time_ms = time_ms;
-    // One policy must cover the prefix, so the bounds have to narrow it if the user gave none.
-    request.prefix = Some(
-        range.prefix.clone().unwrap_or_else(|| common_prefix(&range.start_key, &range.end_key)),
-    );
+    let mut request = ReadAtRequest {
+        time_ms,
+        // One policy must cover the prefix, so the bounds have to narrow it if the user gave none.
+        prefix: Some(
+            range.prefix.clone().unwrap_or_else(|| common_prefix(&range.start_key, &range.end_key)),
+        ),
+        ..Default::default()
+    };
     request.start_key.clone_from(&range.start_key);
     request.end_key.clone_from(&range.end_key);
     request.omit_values = range.keys_only;

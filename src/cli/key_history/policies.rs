@@ -75,9 +75,10 @@ impl Disable {
             client = if_unchanged(&client, Some(policy.revision))?;
         }
 
-        let mut request = DisableHistoryRequest::default();
-        request.prefix = self.coverage.prefix();
-        request.pattern = self.coverage.pattern();
+        let request = DisableHistoryRequest {
+            prefix: self.coverage.prefix(),
+            pattern: self.coverage.pattern(),
+        };
         self.report(client.disable_history(request).await?.disabled, output)
     }
 

@@ -23,9 +23,8 @@ pub(super) async fn run(
     time_ms: u64,
     output: &mut Output,
 ) -> Result<()> {
-    let mut request = PlanRollbackRequest::default();
-    request.prefix = Some(prefix.to_owned());
-    request.time_ms = time_ms;
+    let request =
+        PlanRollbackRequest { prefix: Some(prefix.to_owned()), time_ms, ..Default::default() };
 
     let client = options.common.connection.client();
     let mut plan = client.plan_rollback(request).await?;

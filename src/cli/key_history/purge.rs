@@ -86,8 +86,7 @@ impl Purge {
 /// Fails if `key` has no history, because the purge of a mistyped key or of a folder would succeed and
 /// leave the data.
 async fn require_history(client: &Client, key: &str) -> Result<()> {
-    let mut request = ListVersionsRequest::default();
-    request.key = Some(key.to_owned());
+    let request = ListVersionsRequest { key: Some(key.to_owned()), ..Default::default() };
     if key.is_empty() || has_versions(client, request).await? {
         return Ok(());
     }
@@ -98,8 +97,7 @@ async fn require_history(client: &Client, key: &str) -> Result<()> {
         DELIMITERS.map(|delimiter| format!("{key}{delimiter}")).into()
     };
     for folder in folders {
-        let mut request = ListVersionsRequest::default();
-        request.prefix = Some(folder.clone());
+        let request = ListVersionsRequest { prefix: Some(folder.clone()), ..Default::default() };
         if key.ends_with('/') || has_versions(client, request).await? {
             return Err(not_found(format!(
                 "KEY_NOT_FOUND: the key {key:?} has no history, so nothing was purged; for the keys below it, use {}",

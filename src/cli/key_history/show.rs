@@ -174,7 +174,7 @@ fn operation(change: &KeyVersion) -> &'static str {
         HistoryOperation::Expire => "expire",
         HistoryOperation::LeaseEnd => "lease_end",
         HistoryOperation::Rollback => "rollback",
-        _ => "unknown",
+        HistoryOperation::Unspecified => "unknown",
     }
 }
 
@@ -224,11 +224,7 @@ mod tests {
     use super::*;
 
     fn change(key: &str, version: u64, time_ms: u64) -> KeyVersion {
-        let mut change = KeyVersion::default();
-        change.key = key.into();
-        change.version = version;
-        change.time_ms = time_ms;
-        change
+        KeyVersion { key: key.into(), version, time_ms, ..Default::default() }
     }
 
     #[test]

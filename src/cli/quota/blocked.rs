@@ -116,10 +116,11 @@ async fn search_pattern(
     // A depth-first search of the folders. One below the limits cannot contain a tenant above them.
     let mut pending = vec![pattern.literal_prefix().to_owned()];
     while let Some(prefix) = pending.pop() {
-        let mut listing = GetUsageRequest::default();
-        listing.prefix = prefix;
-        listing.delimiter = pattern.delimiter().to_string();
-        listing.limit = Some(PAGE_ITEMS_MAX);
+        let listing = GetUsageRequest {
+            prefix,
+            delimiter: pattern.delimiter().to_string(),
+            limit: Some(PAGE_ITEMS_MAX),
+        };
 
         for folder in client.get_usage(listing).await?.folders {
             let usage = Usage { prefix: folder.prefix, keys: folder.keys, bytes: folder.bytes };

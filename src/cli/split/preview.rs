@@ -85,9 +85,8 @@ mod tests {
         let mut prediction = PredictSplitResponse::default();
         assert!(!describe(layout, Some(&prediction)).contains("NODE"));
 
-        let mut disk = SplitDiskSpace::default();
-        disk.node = "n1".to_owned();
-        disk.needed_bytes = 3 << 20;
+        let disk =
+            SplitDiskSpace { node: "n1".to_owned(), needed_bytes: 3 << 20, ..Default::default() };
         prediction.disks.push(disk);
         let text = describe(layout, Some(&prediction));
         assert!(text.ends_with("3.0 MiB      unknown  no"), "{text}");

@@ -39,8 +39,7 @@ impl Node {
     }
 
     pub(super) fn respond_with_links(&self) -> Bytes {
-        let mut report = NodeHealth::default();
-        report.links = self.describe_links();
+        let report = NodeHealth { links: self.describe_links(), ..Default::default() };
         LINKS.encode_response(&report)
     }
 

@@ -38,9 +38,10 @@ impl AdminApi {
         let VerifyMigrationRequest { run, revision, keys, .. } = request;
         let census = self.operations.agent.migration_census(run).await?;
 
-        let mut response = VerifyMigrationResponse::default();
-        response.difference = census.difference(revision, keys).unwrap_or_default();
-        response.digest = census.digest;
+        let response = VerifyMigrationResponse {
+            difference: census.difference(revision, keys).unwrap_or_default(),
+            digest: census.digest,
+        };
         Ok(response)
     }
 }

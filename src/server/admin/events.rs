@@ -38,11 +38,16 @@ impl Handler<'_> {
         }
 
         let is_etcd = self.admin.api.is_etcd_mode();
-        let mut response = ListEventsResponse::default();
-        response.truncated = list.events.len() > limit;
-        response.events =
-            list.events.into_iter().take(limit).map(|it| encode(it, is_admin, is_etcd)).collect();
-        response.warning = list.warnings.join("; ");
+        let response = ListEventsResponse {
+            truncated: list.events.len() > limit,
+            events: list
+                .events
+                .into_iter()
+                .take(limit)
+                .map(|it| encode(it, is_admin, is_etcd))
+                .collect(),
+            warning: list.warnings.join("; "),
+        };
         Ok(response)
     }
 
@@ -120,13 +125,15 @@ fn full_text(event: &Event) -> String {
 }
 
 fn encode(mut event: Event, is_admin: bool, is_etcd: bool) -> ClusterEvent {
-    let mut message = ClusterEvent::default();
-    message.text = match (is_admin, is_etcd) {
-        (true, true) => etcd_events::describe(&mut event),
-        (true, false) => full_text(&event),
-        (false, _) => event.text,
+    let mut message = ClusterEvent {
+        text: match (is_admin, is_etcd) {
+            (true, true) => etcd_events::describe(&mut event),
+            (true, false) => full_text(&event),
+            (false, _) => event.text,
+        },
+        time_ms: event.time_ms,
+        ..Default::default()
     };
-    message.time_ms = event.time_ms;
     event.kind.name().clone_into(&mut message.kind);
     message.node = event.node;
     message.details.extend(event.details);

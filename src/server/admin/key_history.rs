@@ -32,8 +32,10 @@ impl Handler<'_> {
 
         // Clients cache the mode, but a joining node learns it only from its cluster.
         let state = api.cluster().as_member().map(Member::state).transpose()?;
-        let mut response = GetKeyspaceResponse::default();
-        response.etcd_mode = state.is_some_and(|state| state.is_etcd_mode());
+        let mut response = GetKeyspaceResponse {
+            etcd_mode: state.is_some_and(|state| state.is_etcd_mode()),
+            ..Default::default()
+        };
 
         if response.etcd_mode && request.revisions {
             let deadline = Call::new(self.caller.clone(), &self.headers, api.limits()).deadline;
@@ -72,11 +74,12 @@ impl Handler<'_> {
             Box::pin(query.send(router, deadline)).await.map_err(native_error)?;
 
         let last = page.records.last().filter(|_| page.more);
-        let mut response = GetKeyHistoryResponse::default();
-        response.next_revision = last.map_or(0, |it| it.meta.mod_revision.saturating_sub(1));
-        response.changes = page.records.iter().map(encode).collect();
-        response.revision = revision;
-        response.compacted_revision = bounds.compacted.unwrap_or(0);
+        let response = GetKeyHistoryResponse {
+            next_revision: last.map_or(0, |it| it.meta.mod_revision.saturating_sub(1)),
+            changes: page.records.iter().map(encode).collect(),
+            revision,
+            compacted_revision: bounds.compacted.unwrap_or(0),
+        };
         Ok(self.memory.settle(response))
     }
 }
@@ -93,10 +96,12 @@ fn page_limit(limit: u32) -> Result<usize> {
 }
 
 fn encode(Record { value, meta, .. }: &Record) -> KeyChange {
-    let mut change = KeyChange::default();
-    change.revision = meta.mod_revision;
-    change.writes = meta.writes;
-    change.lease = meta.lease.map_or(0, LeaseId::get);
+    let mut change = KeyChange {
+        revision: meta.mod_revision,
+        writes: meta.writes,
+        lease: meta.lease.map_or(0, LeaseId::get),
+        ..Default::default()
+    };
     change.value.clone_from(value.bytes());
     change
 }

@@ -36,8 +36,7 @@ impl Handler<'_> {
             member.cordon_safely(node).await?;
         }
 
-        let mut response = CordonNodeResponse::default();
-        response.safe_to_stop = !force;
+        let response = CordonNodeResponse { safe_to_stop: !force };
         Ok(response)
     }
 
@@ -63,8 +62,8 @@ impl Handler<'_> {
     pub(super) async fn cancel_split(&self, _: CancelSplitRequest) -> Result<CancelSplitResponse> {
         self.begin_cluster_change(CLUSTER, "").await?;
 
-        let mut response = CancelSplitResponse::default();
-        response.cancelled = self.member("splits")?.node()?.cancel_split().await?;
+        let response =
+            CancelSplitResponse { cancelled: self.member("splits")?.node()?.cancel_split().await? };
         describe_change(format!("cancelled {}", response.cancelled));
         Ok(response)
     }
@@ -91,9 +90,10 @@ impl Handler<'_> {
         let page = router.revoke_leases_of(&owner, from, dry_run, deadline).await?;
         describe_change(format!("dry_run {dry_run}, leases {}", page.leases));
 
-        let mut response = RevokeLeasesResponse::default();
-        response.leases = page.leases;
-        response.next_page_token = page.next.map_or_default(|id| id.to_string());
+        let response = RevokeLeasesResponse {
+            leases: page.leases,
+            next_page_token: page.next.map_or_default(|id| id.to_string()),
+        };
         Ok(response)
     }
 
@@ -180,11 +180,13 @@ fn describe_health(member: &Member, node: &Node, state: &ClusterState) -> GetClu
         health
     };
 
-    let mut response = GetClusterHealthResponse::default();
-    response.nodes = state.members.keys().map(describe).collect();
-    response.etcd_mode = state.is_etcd_mode();
-    response.leader_zones = state.leader_zones().iter().map(|zone| zone.0.clone()).collect();
-    response.shards = state.current_groups().layout.shards;
+    let mut response = GetClusterHealthResponse {
+        nodes: state.members.keys().map(describe).collect(),
+        etcd_mode: state.is_etcd_mode(),
+        leader_zones: state.leader_zones().iter().map(|zone| zone.0.clone()).collect(),
+        shards: state.current_groups().layout.shards,
+        ..Default::default()
+    };
     if let Some(reason) = state.split_cancellation().filter(|_| !state.is_splitting()) {
         reason.clone_into(&mut response.split_cancellation);
     }

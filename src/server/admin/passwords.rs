@@ -33,8 +33,9 @@ impl Handler<'_> {
             }))
         };
 
-        let mut response = SetPasswordResponse::default();
-        response.pending = api.change_users(&self.caller, &user, set).await?.pending;
+        let response = SetPasswordResponse {
+            pending: api.change_users(&self.caller, &user, set).await?.pending,
+        };
         Ok(response)
     }
 
@@ -47,9 +48,7 @@ impl Handler<'_> {
         let result =
             self.admin.api.change_users(&self.caller, &request.user, |_| Ok(delete)).await?;
 
-        let mut response = DeletePasswordResponse::default();
-        response.deleted = result.done;
-        response.pending = result.pending;
+        let response = DeletePasswordResponse { deleted: result.done, pending: result.pending };
         Ok(response)
     }
 }
@@ -60,8 +59,7 @@ impl AdminApi {
         let document = self.cluster().users()?;
         let users = document.users.keys().filter(|name| document.password(name).is_some());
 
-        let mut response = ListPasswordsResponse::default();
-        response.users = users.cloned().collect();
+        let response = ListPasswordsResponse { users: users.cloned().collect() };
         Ok(response)
     }
 }

@@ -24,9 +24,11 @@ const POSTPONEMENT_SECONDS_MAX: u32 = 366 * 86_400;
 pub(super) async fn describe(node: &Node) -> Option<PendingSplit> {
     let pending = node.pending_split().await?;
 
-    let mut message = PendingSplit::default();
-    message.postponed = pending.is_postponed;
-    message.reason = pending.reason;
+    let mut message = PendingSplit {
+        postponed: pending.is_postponed,
+        reason: pending.reason,
+        ..Default::default()
+    };
     if let Some(layout) = pending.layout {
         message.shards = layout.shards;
         message.key_groups = layout.key_groups.map(key_group_rule::encode);
@@ -43,9 +45,8 @@ pub(super) async fn describe(node: &Node) -> Option<PendingSplit> {
 pub(super) async fn recommend(node: &Node) -> Option<ShardRecommendation> {
     let recommendation = node.shard_recommendation().await?;
 
-    let mut message = ShardRecommendation::default();
-    message.shards = recommendation.shards;
-    message.reason = recommendation.reason;
+    let message =
+        ShardRecommendation { shards: recommendation.shards, reason: recommendation.reason };
     Some(message)
 }
 
@@ -78,12 +79,12 @@ async fn assess(member: &Member, prediction: &SplitPrediction) -> Result<Predict
 }
 
 fn describe_disk(need: DiskNeed) -> SplitDiskSpace {
-    let mut disk = SplitDiskSpace::default();
-    disk.sufficient = need.is_met();
-    disk.needed_bytes = need.needed_bytes;
-    disk.spare_bytes = need.available_bytes;
-    disk.node = need.node.0;
-    disk
+    SplitDiskSpace {
+        sufficient: need.is_met(),
+        needed_bytes: need.needed_bytes,
+        spare_bytes: need.available_bytes,
+        node: need.node.0,
+    }
 }
 
 impl Handler<'_> {
@@ -104,8 +105,8 @@ impl Handler<'_> {
         let until = node.events().now().saturating_add(Duration::from_secs(seconds.into()));
         node.meta().change(|state| state.postpone_split(seconds)).await?;
 
-        let mut response = PostponeSplitResponse::default();
-        response.until_ms = if seconds == 0 { 0 } else { until.as_millis() };
+        let response =
+            PostponeSplitResponse { until_ms: if seconds == 0 { 0 } else { until.as_millis() } };
         Ok(response)
     }
 
@@ -124,9 +125,7 @@ impl Handler<'_> {
         response.exact = prediction.is_exact;
         response.warning = prediction.skew_warning().unwrap_or_default();
         for size in prediction.shards {
-            let mut shard = PredictedShard::default();
-            shard.keys = size.keys;
-            shard.bytes = size.bytes;
+            let shard = PredictedShard { keys: size.keys, bytes: size.bytes };
             response.shards.push(shard);
         }
         Ok(response)

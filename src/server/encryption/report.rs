@@ -45,10 +45,11 @@ pub(super) enum Progress {
 /// Returns the report of a node that has no keys.
 pub(super) fn without_keys(settings: &NodeSettings) -> NodeEncryption {
     let backup = &settings.base.backup;
-    let mut report = NodeEncryption::default();
-    report.tls_required = settings.base.security.keeps_out();
-    report.has_unencrypted_backup_target = backup.url.is_some() && backup.key_file.is_none();
-    report
+    NodeEncryption {
+        tls_required: settings.base.security.keeps_out(),
+        has_unencrypted_backup_target: backup.url.is_some() && backup.key_file.is_none(),
+        ..Default::default()
+    }
 }
 
 /// Scans the file headers periodically, and publishes the result to the API and the metrics.

@@ -116,19 +116,14 @@ impl<'a> Loader<'a> {
             "all changes are loaded before they are verified"
         );
 
-        let mut request = VerifyMigrationRequest::default();
-        request.run = self.run;
-        request.revision = revision;
-        request.keys = keys;
+        let request = VerifyMigrationRequest { run: self.run, revision, keys };
         Ok(self.target.client().verify_migration(request).await?)
     }
 
     /// Opens the cluster to clients at `revision`, or with `skip_revisions` at a much later one.
     pub(super) async fn finish(self, revision: Revision, skip_revisions: bool) -> Result<()> {
-        let mut request = EndMigrationRequest::default();
-        request.run = self.run;
-        request.revision = revision;
-        request.skip_revisions = skip_revisions;
+        let request =
+            EndMigrationRequest { run: self.run, revision, skip_revisions, ..Default::default() };
 
         self.target.client().end_migration(request).await?;
         Ok(())
@@ -196,11 +191,9 @@ impl<'a> Loader<'a> {
     }
 
     async fn replay(&mut self, events: &[KeyValue], retained_bytes: u64) -> Result<()> {
-        let mut history = LoadedEtcdHistory::default();
-        history.events = events.iter().map(loaded_row).collect();
-        history.retained_bytes = retained_bytes;
-        let mut request = LoadEtcdRowsRequest::default();
-        request.history = Some(history);
+        let history =
+            LoadedEtcdHistory { events: events.iter().map(loaded_row).collect(), retained_bytes };
+        let request = LoadEtcdRowsRequest { history: Some(history), ..Default::default() };
 
         let response = self.send(request).await?;
         self.replayed = Some(response.last_revision).filter(|last| *last > 0);

@@ -135,9 +135,8 @@ impl Target {
             return Err(precondition("no migration is in progress"));
         }
 
-        let mut request = EndMigrationRequest::default();
-        request.run = self.begin().await?;
-        request.give_up = true;
+        let request =
+            EndMigrationRequest { run: self.begin().await?, give_up: true, ..Default::default() };
         self.client.end_migration(request).await?;
         Ok(())
     }

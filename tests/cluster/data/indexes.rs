@@ -35,9 +35,11 @@ async fn store(cluster: &Cluster, count: usize) -> Vec<String> {
 }
 
 async fn create(client: &QueryServiceClient<Channel>) {
-    let mut request = CreateIndexRequest::default();
-    request.name = "by-rank".into();
-    request.fields = vec!["/rank".to_owned()];
+    let request = CreateIndexRequest {
+        name: "by-rank".into(),
+        fields: vec!["/rank".to_owned()],
+        ..Default::default()
+    };
 
     let created = answered(async || client.clone().create_index(request.clone()).await).await;
     created.expect("the definition is valid");
@@ -65,10 +67,12 @@ async fn read(
     token: String,
     pages: usize,
 ) -> (Vec<String>, String) {
-    let mut request = QueryRequest::default();
-    request.order_by = Some("/rank".to_owned());
-    request.limit = Some(200);
-    request.page_token = token;
+    let mut request = QueryRequest {
+        order_by: Some("/rank".to_owned()),
+        limit: Some(200),
+        page_token: token,
+        ..Default::default()
+    };
 
     let mut keys = Vec::new();
     for _ in 0..pages {
@@ -123,9 +127,11 @@ async fn store_objects(cluster: &Cluster, first: usize) {
 /// Looks up one of those objects, and returns the number of examined documents.
 async fn look_up_object(client: &QueryServiceClient<Channel>) -> u64 {
     let test = Some(field_test::Test::Equal(r#"{"id":7}"#.into()));
-    let mut request = QueryRequest::default();
-    request.filter = vec![FieldTest { pointer: "/rank".to_owned(), test }];
-    request.explain = true;
+    let request = QueryRequest {
+        filter: vec![FieldTest { pointer: "/rank".to_owned(), test }],
+        explain: true,
+        ..Default::default()
+    };
 
     let page = answered(async || client.clone().query(request.clone()).await).await;
     let page = page.expect("the query is valid").into_inner();

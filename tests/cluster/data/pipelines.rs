@@ -33,9 +33,9 @@ async fn calls_without_a_quorum_keep_their_deadlines_and_delay_no_other_call() {
     let put = PutRequest { key: "a".to_owned(), content, ..PutRequest::default() };
     let get =
         GetRequest { key: "b".to_owned(), consistency: Consistency::Stale.into(), pointer: None };
-    let mut request = PipelineRequest::default();
-    request.calls =
-        vec![call("Put", &put, 30_000), call("Put", &put, 300), call("Get", &get, 30_000)];
+    let request = PipelineRequest {
+        calls: vec![call("Put", &put, 30_000), call("Put", &put, 300), call("Get", &get, 30_000)],
+    };
 
     let channel = channel(cluster.nodes[leader].grpc).await.expect("it listens");
     followers().for_each(Process::pause);

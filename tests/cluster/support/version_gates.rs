@@ -146,11 +146,12 @@ pub(crate) async fn assert_accepted(cluster: &Cluster) {
 
 /// Asserts that no node of a cluster below version 4 serves `QueryService`.
 pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
-    let mut create = v1::CreateIndexRequest::default();
-    create.name = "gated".into();
-    create.fields = vec!["/n".to_owned()];
-    let mut remove = v1::DropIndexRequest::default();
-    remove.name = "gated".into();
+    let create = v1::CreateIndexRequest {
+        name: "gated".into(),
+        fields: vec!["/n".to_owned()],
+        ..Default::default()
+    };
+    let remove = v1::DropIndexRequest { name: "gated".into() };
 
     for node in &cluster.nodes {
         let is_expected = |status: &Status| {

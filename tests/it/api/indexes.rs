@@ -198,9 +198,11 @@ async fn invalid_and_conflicting_definitions_change_nothing() {
     assert_eq!(response.status(), 400, "an index has no version");
 
     // An error that quotes all of a huge name would not fit into gRPC's trailers.
-    let mut huge = CreateIndexRequest::default();
-    huge.name = "x".repeat(100_000);
-    huge.fields = vec![String::new()];
+    let huge = CreateIndexRequest {
+        name: "x".repeat(100_000),
+        fields: vec![String::new()],
+        ..Default::default()
+    };
     let result = QueryServiceClient::new(node.channel().await).create_index(huge).await;
     assert_eq!(result.expect_err("the name is too long").code(), Code::InvalidArgument);
 
@@ -257,9 +259,11 @@ async fn every_transport_serves_the_life_of_an_index() {
     rest.store(&json!({"n/a": 3, "n/b": 1, "n/c": 2})).await;
 
     // The empty pointer orders by the whole document.
-    let mut request = QueryRequest::default();
-    request.prefix = "n/".to_owned();
-    request.order_by = Some(String::new());
+    let request = QueryRequest {
+        prefix: "n/".to_owned(),
+        order_by: Some(String::new()),
+        ..Default::default()
+    };
     let url = "GET query?prefix=n/&orderBy=&keysOnly=true";
 
     let status = grpc.query(request.clone()).await.expect_err("there is no index");
@@ -269,9 +273,11 @@ async fn every_transport_serves_the_life_of_an_index() {
     let error = rest.send(url, &Value::Null).await.expect_err("there is no index");
     assert_eq!(error["metadata"]["command"], json!(command));
 
-    let mut create = CreateIndexRequest::default();
-    create.name = "whole".to_owned();
-    create.fields = vec![String::new()];
+    let create = CreateIndexRequest {
+        name: "whole".to_owned(),
+        fields: vec![String::new()],
+        ..Default::default()
+    };
     assert!(grpc.create_index(create).await.expect("a valid index").into_inner().created);
     eventually("the index is ready", || async {
         let listed = grpc.clone().list_indexes(ListIndexesRequest::default()).await;
@@ -285,8 +291,7 @@ async fn every_transport_serves_the_life_of_an_index() {
     assert_eq!(web, page);
     assert_eq!(rest.send(url, &Value::Null).await.expect("a page")["items"][0]["key"], "n/b");
 
-    let mut remove = DropIndexRequest::default();
-    remove.name = "whole".to_owned();
+    let remove = DropIndexRequest { name: "whole".to_owned() };
     assert!(grpc.drop_index(remove).await.expect("it exists").into_inner().dropped);
     assert_eq!(
         rest.send("DELETE indexes/whole", &Value::Null).await,

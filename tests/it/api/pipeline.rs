@@ -23,8 +23,7 @@ fn call(method: &str, request: &impl Message) -> PipelinedCall {
 /// Returns the outcomes in the order of the calls.
 async fn run(node: &TestNode, calls: Vec<PipelinedCall>) -> Result<Vec<Outcome>, Status> {
     let count = calls.len();
-    let mut request = PipelineRequest::default();
-    request.calls = calls;
+    let request = PipelineRequest { calls };
     let mut client = PipelineServiceClient::new(node.channel().await);
     let mut messages = client.pipeline(request).await?.into_inner();
 
@@ -65,7 +64,7 @@ async fn each_call_has_the_result_of_its_unary_rpc() {
     }
 
     let merge = Some(patch_request::Patch::Merge(r#"{"a":1}"#.to_owned()));
-    let guarded = PutRequest { if_version: Some(0), ..put("guarded", "2").into() };
+    let guarded = PutRequest { if_version: Some(0), ..put("guarded", "2") };
     let mut malformed = call("Get", &());
     malformed.request = vec![0xff].into();
     let calls = vec![

@@ -29,10 +29,12 @@ async fn range_deletes_and_restores_are_listed_after_a_restart() {
     let after = SystemClock.now().as_millis();
     kvstore(&node, &["delete", "--all", "--yes"], b"").done();
 
-    let mut restore = RecordRestoreRequest::default();
-    restore.source = "nightly".to_owned();
-    restore.written = 2;
-    restore.complete = true;
+    let restore = RecordRestoreRequest {
+        source: "nightly".to_owned(),
+        written: 2,
+        complete: true,
+        ..Default::default()
+    };
     let mut maintenance = MaintenanceServiceClient::new(node.channel().await);
     maintenance.record_restore(restore).await.expect("recorded");
 

@@ -90,16 +90,18 @@ impl Aggregation {
 
     async fn read(&self, store: &Store, index: &str) -> Vec<AggregateGroup> {
         let query = store::request(&self.query, &Cursor::default());
-        let mut request = AggregateRequest::default();
-        request.prefix = query.prefix;
-        request.start_key = query.start_key;
-        request.end_key = query.end_key;
-        request.filter = query.filter;
-        request.membership = query.membership;
-        request.ignore_case = query.ignore_case;
-        request.as_time = query.as_time;
-        request.fields = self.fields.iter().map(|name| format!("/{name}")).collect();
-        request.group_by = self.group_by.map(|name| format!("/{name}"));
+        let mut request = AggregateRequest {
+            prefix: query.prefix,
+            start_key: query.start_key,
+            end_key: query.end_key,
+            filter: query.filter,
+            membership: query.membership,
+            ignore_case: query.ignore_case,
+            as_time: query.as_time,
+            fields: self.fields.iter().map(|name| format!("/{name}")).collect(),
+            group_by: self.group_by.map(|name| format!("/{name}")),
+            ..Default::default()
+        };
         index.clone_into(&mut request.index);
 
         let mut client = AggregationServiceClient::new(store.channel.clone());

@@ -55,8 +55,7 @@ fn cut_off(cluster: &Cluster, region: &str) {
 }
 
 async fn set_leader_zones(client: &Client<'_>, zones: &[&str]) -> Check {
-    let mut list = LeaderZones::default();
-    list.zones = zones.iter().map(ToString::to_string).collect();
+    let list = LeaderZones { zones: zones.iter().map(ToString::to_string).collect() };
     let change = UpdateClusterSettingsRequest { leader_zones: Some(list), ..Default::default() };
 
     let attempt =

@@ -40,8 +40,8 @@ fn users_see_only_the_tenants_that_they_may_read() {
     let shape = Shape { founders: 3, replication_factor: 1, groups: 4, ..shape() };
     let result = on_shape(shape, 0, async |admin, _| {
         for (prefix, pattern) in [(None, "t/*/"), (Some("t/"), ""), (Some("t/b/"), "")] {
-            let mut request = SetQuotaRequest::default();
-            request.prefix = prefix.map(str::to_owned);
+            let mut request =
+                SetQuotaRequest { prefix: prefix.map(str::to_owned), ..Default::default() };
             pattern.clone_into(&mut request.pattern);
             request.max_keys = Some(100);
             while !admin.send_until_ok(request.clone()).await?.quota.is_some_and(|it| it.ready) {
@@ -93,9 +93,11 @@ fn errors_report_usage_only_to_readers_of_the_whole_tenant() {
     let shape = Shape { founders: 3, replication_factor: 1, groups: 4, ..shape() };
     let result = on_shape(shape, 0, async |admin, _| {
         admin.send_until_ok(batch(&keys("t/b/", 37), 1, None)).await?;
-        let mut request = SetQuotaRequest::default();
-        request.prefix = Some("t/".to_owned());
-        request.max_keys = Some(2);
+        let request = SetQuotaRequest {
+            prefix: Some("t/".to_owned()),
+            max_keys: Some(2),
+            ..Default::default()
+        };
         while !admin.send_until_ok(request.clone()).await?.quota.is_some_and(|it| it.ready) {
             admin.world.sleep_ms(100..200).await;
         }

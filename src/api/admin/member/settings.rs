@@ -47,11 +47,9 @@ pub(super) fn update(
 
 /// Returns all settings with their revision.
 pub(super) fn snapshot(state: &ClusterState) -> GetClusterSettingsResponse {
-    let continuous_backup = state.continuous_backup().map(|current| {
-        let mut message = ContinuousBackup::default();
-        message.retention_seconds = current.retention_seconds;
-        message.interval_seconds = current.interval_seconds;
-        message
+    let continuous_backup = state.continuous_backup().map(|current| ContinuousBackup {
+        retention_seconds: current.retention_seconds,
+        interval_seconds: current.interval_seconds,
     });
 
     let settings = Some(describe(state));

@@ -68,8 +68,10 @@ impl Api {
             end_before(&mut page, &request.end_key);
             check_reached(&page, &catalog, keys, key.is_some(), time_ms)?;
 
-            let mut response = ReadAtResponse::default();
-            response.next_page_token = next_token(tokens(&catalog), &page);
+            let mut response = ReadAtResponse {
+                next_page_token: next_token(tokens(&catalog), &page),
+                ..Default::default()
+            };
             let versions = page.items.into_iter().map(|item| describe(item, &catalog.times));
             response.versions = versions.collect::<Result<_>>()?;
             Ok(call.memory.settle(response))
@@ -216,11 +218,12 @@ fn describe_plan(items: Vec<VersionItem>) -> Result<PlanRollbackResponse> {
         let key = position.key.into_string();
         match detail {
             VersionDetail::Step { current, ttl, .. } => {
-                let mut step = RollbackStep::default();
-                step.key = key;
-                step.to_version = Some(position.version.0);
-                step.if_version = Some(current.0);
-                step.ttl = ttl;
+                let step = RollbackStep {
+                    key,
+                    to_version: Some(position.version.0),
+                    if_version: Some(current.0),
+                    ttl,
+                };
                 plan.steps.push(step);
             }
             VersionDetail::Unreachable => plan.unreachable_keys.push(key),

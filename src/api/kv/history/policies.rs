@@ -62,11 +62,13 @@ impl Api {
             let catalog = ready.await.ok().flatten().unwrap_or(catalog);
             let sizes = router.history_sizes(&[id], shard_deadline(call.deadline)).await;
 
-            let mut response = EnableHistoryResponse::default();
-            response.policy =
-                catalog.get(id).map(|it| to_message(&catalog, it, sizes.get(&id).copied(), node));
-            response.created = created;
-            response.warning = warning(prefix);
+            let response = EnableHistoryResponse {
+                policy: catalog
+                    .get(id)
+                    .map(|it| to_message(&catalog, it, sizes.get(&id).copied(), node)),
+                created,
+                warning: warning(prefix),
+            };
             Ok(response)
         })
         .await
@@ -88,8 +90,7 @@ impl Api {
             let disable = |state: &mut ClusterState| Ok(state.disable_history(&scope));
             let (disabled, _) = self.change_policy(router, &scope, &disable, &call).await?;
 
-            let mut response = DisableHistoryResponse::default();
-            response.disabled = disabled;
+            let response = DisableHistoryResponse { disabled };
             Ok(response)
         })
         .await

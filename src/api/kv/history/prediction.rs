@@ -112,11 +112,12 @@ impl Search<'_> {
 
         found.count += 1;
         if found.tenants.len() < LISTED_MAX {
-            let mut blocked = BlockedTenant::default();
-            blocked.prefix = tenant.prefix;
-            blocked.bytes = tenant.bytes;
-            blocked.predicted_bytes = tenant.bytes + added;
-            blocked.max_bytes = max_bytes;
+            let blocked = BlockedTenant {
+                prefix: tenant.prefix,
+                bytes: tenant.bytes,
+                predicted_bytes: tenant.bytes + added,
+                max_bytes,
+            };
             found.tenants.push(blocked);
         }
         Ok(())
@@ -125,8 +126,7 @@ impl Search<'_> {
     /// Returns the keys and bytes of `tenant` that are in the scope, by a depth-first search of its
     /// folders. Folders that a listing omits count as covered.
     async fn covered_size(&self, tenant: &str) -> Result<(u64, u64)> {
-        let mut request = GetUsageRequest::default();
-        request.limit = Some(PAGE_ITEMS_MAX);
+        let mut request = GetUsageRequest { limit: Some(PAGE_ITEMS_MAX), ..Default::default() };
         if let KeyScope::Pattern(pattern) = self.scope {
             request.delimiter = pattern.delimiter().into();
         }

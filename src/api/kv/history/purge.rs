@@ -96,8 +96,10 @@ impl Api {
             };
             let (page, _) = self.read_history(router, query, call.deadline).await?;
 
-            let mut response = CountVersionsResponse::default();
-            response.next_page_token = next_token(tokens, &page);
+            let mut response = CountVersionsResponse {
+                next_page_token: next_token(tokens, &page),
+                ..Default::default()
+            };
             for item in page.items {
                 if let VersionDetail::Surplus { count, removed_at } = item.detail {
                     response.versions += count;

@@ -45,8 +45,9 @@ impl Api {
             let router = router.charging(call.memory.account());
             let versions = self.apply_steps(&router, &steps, request_id, &call).await?;
 
-            let mut response = RollbackResponse::default();
-            response.versions = versions.into_iter().map(|version| version.0).collect();
+            let response = RollbackResponse {
+                versions: versions.into_iter().map(|version| version.0).collect(),
+            };
             Ok(call.memory.settle(response))
         })
         .await

@@ -64,8 +64,10 @@ impl Api {
             };
             let (page, catalog) = self.read_history(router, query, call.deadline).await?;
 
-            let mut response = ListVersionsResponse::default();
-            response.next_page_token = next_token(tokens, &page);
+            let mut response = ListVersionsResponse {
+                next_page_token: next_token(tokens, &page),
+                ..Default::default()
+            };
             let versions = page.items.into_iter().map(|item| describe(item, &catalog.times));
             response.versions = versions.collect::<Result<_>>()?;
             Ok(call.memory.settle(response))
@@ -89,9 +91,12 @@ impl Api {
                 |catalog: &HistoryCatalog| Ok(lookup(vec![locate(catalog, &key, version)?]));
             let (mut page, catalog) = self.read_history(router, query, call.deadline).await?;
 
-            let mut response = GetVersionResponse::default();
-            response.version =
-                Some(describe(page.items.pop().ok_or_else(unexpected_item)?, &catalog.times)?);
+            let response = GetVersionResponse {
+                version: Some(describe(
+                    page.items.pop().ok_or_else(unexpected_item)?,
+                    &catalog.times,
+                )?),
+            };
             Ok(call.memory.settle(response))
         })
         .await

@@ -48,10 +48,11 @@ impl Api {
             let quota = catalog.find(&scope).expect("the transition has stored the quota");
             let is_ready = router.has_counted(&catalog, shard_deadline(call.deadline)).await;
 
-            let mut response = SetQuotaResponse::default();
-            response.quota = Some(to_message(quota, is_ready));
-            response.created = created;
-            response.warning = warning(request.prefix.as_deref());
+            let response = SetQuotaResponse {
+                quota: Some(to_message(quota, is_ready)),
+                created,
+                warning: warning(request.prefix.as_deref()),
+            };
             Ok(response)
         })
         .await
@@ -72,8 +73,7 @@ impl Api {
             let delete = |state: &mut ClusterState| Ok(state.delete_quota(&scope));
             let (deleted, _) = self.change_quota(router, &scope, &delete, &call).await?;
 
-            let mut response = DeleteQuotaResponse::default();
-            response.deleted = deleted;
+            let response = DeleteQuotaResponse { deleted };
             Ok(response)
         })
         .await
@@ -96,8 +96,9 @@ impl Api {
             let is_ready = !visible.is_empty()
                 && router.has_counted(catalog, shard_deadline(call.deadline)).await;
 
-            let mut response = ListQuotasResponse::default();
-            response.quotas = visible.into_iter().map(|it| to_message(it, is_ready)).collect();
+            let response = ListQuotasResponse {
+                quotas: visible.into_iter().map(|it| to_message(it, is_ready)).collect(),
+            };
             Ok(call.memory.hold(response))
         })
         .await

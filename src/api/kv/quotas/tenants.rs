@@ -109,15 +109,15 @@ fn readable_parts(caller: &Caller, prefix: &str) -> Vec<String> {
 }
 
 fn describe(tenant: ListedTenant<'_>, is_counted: bool) -> TenantUsage {
-    let mut message = TenantUsage::default();
-    message.prefix = tenant.prefix;
-    message.quota = Some(to_message(tenant.quota, is_counted));
-    message.keys = tenant.usage.keys;
-    message.bytes = tenant.usage.bytes;
-    message.index_bytes = tenant.usage.index_bytes;
-    message.history_bytes = tenant.usage.history_bytes;
-    message.full = tenant.is_full;
-    message
+    TenantUsage {
+        prefix: tenant.prefix,
+        quota: Some(to_message(tenant.quota, is_counted)),
+        keys: tenant.usage.keys,
+        bytes: tenant.usage.bytes,
+        index_bytes: tenant.usage.index_bytes,
+        history_bytes: tenant.usage.history_bytes,
+        full: tenant.is_full,
+    }
 }
 
 /// Returns the codec of the tokens, which have the first tenant of the next page.

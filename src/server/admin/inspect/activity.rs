@@ -16,8 +16,10 @@ impl AdminApi {
             .query_all::<GetActivityResponse>(&nodes, Query::Activity(true), PEER_TIMEOUT)
             .await;
 
-        let mut response = GetActivityResponse::default();
-        response.silent_nodes = silent.into_iter().map(|node| node.id).collect();
+        let mut response = GetActivityResponse {
+            silent_nodes: silent.into_iter().map(|node| node.id).collect(),
+            ..Default::default()
+        };
         for (_, report) in reports {
             response.window_seconds = response.window_seconds.max(report.window_seconds);
             response.keys.extend(report.keys);

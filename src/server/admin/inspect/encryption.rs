@@ -68,11 +68,13 @@ fn summarize_key(id: &str, usages: &[(&str, &KeyUsage)], is_complete: bool) -> K
         needs.into_iter().find(|(_, nodes)| !nodes.is_empty()).unwrap_or((unneeded, Vec::new()));
 
     let files: BTreeSet<_> = usages.iter().map(|(_, usage)| usage.file.clone()).collect();
-    let mut summary = KeySummary::default();
-    summary.id = id.into();
-    summary.files = files.into_iter().filter(|file| !file.is_empty()).collect();
-    summary.state = state.into();
-    summary.nodes = nodes;
+    let mut summary = KeySummary {
+        id: id.into(),
+        files: files.into_iter().filter(|file| !file.is_empty()).collect(),
+        state: state.into(),
+        nodes,
+        ..Default::default()
+    };
 
     for (_, usage) in usages {
         summary.data_bytes = summary.data_bytes.saturating_add(usage.data_bytes);
@@ -97,12 +99,10 @@ mod tests {
 
     /// Returns a node with one configured key, which it still needs unless `change` says otherwise.
     fn node(name: &str, change: fn(&mut KeyUsage)) -> NodeEncryption {
-        let mut usage = KeyUsage::default();
-        usage.file = format!("{name}.key");
+        let mut usage = KeyUsage { file: format!("{name}.key"), ..Default::default() };
         change(&mut usage);
 
-        let mut node = NodeEncryption::default();
-        node.node = name.into();
+        let mut node = NodeEncryption { node: name.into(), ..Default::default() };
         node.keys.push(usage);
         node
     }

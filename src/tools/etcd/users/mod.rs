@@ -145,13 +145,10 @@ impl PlannedUser {
         client.set_user(request).await?;
 
         if let Some(hash) = &self.password_hash {
-            let mut request = SetPasswordRequest::default();
-            request.user = name.into();
-            request.bcrypt_hash = hash.into();
+            let request = SetPasswordRequest { user: name.into(), bcrypt_hash: hash.into() };
             client.set_password(request).await?;
         } else {
-            let mut request = DeletePasswordRequest::default();
-            request.user = name.into();
+            let request = DeletePasswordRequest { user: name.into() };
             client.delete_password(request).await?;
         }
         Ok(())

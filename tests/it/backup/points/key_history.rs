@@ -8,8 +8,7 @@ use kvstore_storage::util::time::{Clock as _, SystemClock};
 use super::*;
 
 async fn versions(node: &TestNode, prefix: &str) -> Vec<KeyVersion> {
-    let mut request = ListVersionsRequest::default();
-    request.prefix = prefix.to_owned().into();
+    let request = ListVersionsRequest { prefix: prefix.to_owned().into(), ..Default::default() };
     let mut client = HistoryServiceClient::new(node.channel().await);
     client.list_versions(request).await.expect("a page").into_inner().versions
 }

@@ -120,9 +120,11 @@ impl Workload for Events {
                 return Ok(());
             }
 
-            let mut request = ListEventsRequest::default();
-            request.limit = 1_000;
-            request.kinds = vec![EventKind::RangeDelete.name().to_owned()];
+            let request = ListEventsRequest {
+                limit: 1_000,
+                kinds: vec![EventKind::RangeDelete.name().to_owned()],
+                ..Default::default()
+            };
             let missing = |why: String| Error::new(Reason::NotServing, why);
             let listed = client.until_ok("listing all range deletes", async || {
                 let response = client.call(async |at, _| {

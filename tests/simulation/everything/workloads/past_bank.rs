@@ -116,9 +116,11 @@ impl PastBank {
 
     /// Reads a moment ago in small pages, while the transfers of that moment may still be in flight.
     async fn audit(&self, client: &Client<'_>) -> Check {
-        let mut request = ReadAtRequest::default();
-        request.prefix = Some(ledger(self.current_ledger()));
-        request.limit = Some(client.world.random(1..5));
+        let mut request = ReadAtRequest {
+            prefix: Some(ledger(self.current_ledger())),
+            limit: Some(client.world.random(1..5)),
+            ..Default::default()
+        };
         let age_ms = client.world.random(0..200);
 
         let mut versions = Vec::new();

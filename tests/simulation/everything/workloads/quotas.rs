@@ -112,9 +112,11 @@ async fn check_stopped(client: &Client<'_>, tenants: Vec<String>) -> Check {
 
 impl Quotas {
     async fn set(&self, client: &Client<'_>) -> Check {
-        let mut request = SetQuotaRequest::default();
-        request.pattern = format!("{PREFIX}*/");
-        request.max_keys = Some(KEYS_MAX as u64);
+        let request = SetQuotaRequest {
+            pattern: format!("{PREFIX}*/"),
+            max_keys: Some(KEYS_MAX as u64),
+            ..Default::default()
+        };
 
         let is_ready = async || {
             let quota = client.send(request.clone()).await?.quota.filter(|quota| quota.ready);

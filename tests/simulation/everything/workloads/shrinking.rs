@@ -30,13 +30,14 @@ fn put(client: &Client<'_>, key: &str, bytes: usize) -> PutRequest {
 }
 
 async fn configure(client: &Client<'_>) -> Check {
-    let mut quota = SetQuotaRequest::default();
-    quota.pattern = format!("{PREFIX}*/");
-    quota.max_bytes = Some(BYTES_MAX);
+    let quota = SetQuotaRequest {
+        pattern: format!("{PREFIX}*/"),
+        max_bytes: Some(BYTES_MAX),
+        ..Default::default()
+    };
     client.until_ok("the quota", async || client.send(quota.clone()).await).await?;
 
-    let mut policy = EnableHistoryRequest::default();
-    policy.prefix = Some(PREFIX.to_owned());
+    let policy = EnableHistoryRequest { prefix: Some(PREFIX.to_owned()), ..Default::default() };
     let is_ready = async || {
         let policy = client.send(policy.clone()).await?.policy.filter(|policy| policy.ready);
         policy.ok_or_else(|| Error::new(Reason::NotServing, "it is not ready"))

@@ -10,7 +10,6 @@ use tonic::Code;
 
 use super::fake::{FakeNode, Step};
 use super::{LONG, SHORT, config, eventually, get, put, skip};
-use crate::proto::v1::PutRequest;
 use crate::proto::v1::{Consistency, GetRequest, GetRingResponse, KeyGroups, RingNode, RingShard};
 use crate::raw::peer::Peer;
 use crate::raw::ring::{Ring, shard_of};
@@ -96,7 +95,7 @@ async fn each_kind_of_call_goes_to_its_node() {
 #[tokio::test]
 async fn followers_get_writes_only_while_many_are_in_flight() {
     let cluster = Cluster::start().await;
-    let request = PutRequest::from(put("k"));
+    let request = put("k");
     let router = cluster.client.shared.router.as_ref().expect("routing is on");
     for _ in 0..2 {
         let plans: Vec<_> = (0..200)

@@ -49,10 +49,12 @@ impl KeyHistories {
     async fn read(&self, client: &Client<'_>) -> Check {
         let key = random_key(client.world);
         let max_revision = self.shared.past_revision(client.world);
-        let mut message = GetKeyHistoryRequest::default();
-        message.key = key.iter().copied().map(char::from).collect();
-        message.max_revision = max_revision.cast_unsigned();
-        message.limit = client.world.random(1..=5);
+        let message = GetKeyHistoryRequest {
+            key: key.iter().copied().map(char::from).collect(),
+            max_revision: max_revision.cast_unsigned(),
+            limit: client.world.random(1..=5),
+            ..Default::default()
+        };
 
         let response = client.call(async |node, call| {
             let mut request = tonic::Request::new(message);

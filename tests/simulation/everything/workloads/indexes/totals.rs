@@ -17,17 +17,19 @@ pub(super) async fn read(
     level: Consistency,
 ) -> Result<Vec<AggregateGroup>> {
     let query = query_request(search, level);
-    let mut request = AggregateRequest::default();
-    request.prefix = query.prefix;
-    request.start_key = query.start_key;
-    request.filter = query.filter;
-    request.membership = query.membership;
-    request.ignore_case = query.ignore_case;
-    request.as_time = query.as_time;
-    request.index = query.index;
-    request.consistency = query.consistency;
-    request.fields = vec!["/n".to_owned()];
-    request.group_by = Some("/kind".to_owned());
+    let mut request = AggregateRequest {
+        prefix: query.prefix,
+        start_key: query.start_key,
+        filter: query.filter,
+        membership: query.membership,
+        ignore_case: query.ignore_case,
+        as_time: query.as_time,
+        index: query.index,
+        consistency: query.consistency,
+        fields: vec!["/n".to_owned()],
+        group_by: Some("/kind".to_owned()),
+        ..Default::default()
+    };
 
     for _ in 0..PAGES_MAX {
         let page = client.send(request.clone()).await?;

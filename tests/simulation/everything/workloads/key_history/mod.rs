@@ -43,9 +43,11 @@ pub(super) struct KeyHistory {
 
 /// Reads all versions under `prefix`, each page at a random node.
 pub(super) async fn read_versions(client: &Client<'_>, prefix: &str) -> Check<Vec<KeyVersion>> {
-    let mut request = ListVersionsRequest::default();
-    request.prefix = Some(prefix.to_owned());
-    request.limit = Some(client.world.random(5..40));
+    let mut request = ListVersionsRequest {
+        prefix: Some(prefix.to_owned()),
+        limit: Some(client.world.random(5..40)),
+        ..Default::default()
+    };
 
     let mut versions = Vec::new();
     loop {
@@ -87,10 +89,12 @@ impl KeyHistory {
         // The read waits until every shard has finished the batch.
         let entries = client.read_keys(&keys).await?;
 
-        let mut request = EnableHistoryRequest::default();
-        request.prefix = Some(prefix.clone());
-        request.versions = VERSIONS.try_into().ok();
-        request.keep_seconds = Some(u32::MAX);
+        let request = EnableHistoryRequest {
+            prefix: Some(prefix.clone()),
+            versions: VERSIONS.try_into().ok(),
+            keep_seconds: Some(u32::MAX),
+            ..Default::default()
+        };
         client.send_until_ok(request).await?;
         await_ready(client, &prefix).await?;
 
@@ -110,8 +114,7 @@ impl KeyHistory {
     async fn disable(&self, client: &Client<'_>, prefix: String) -> Check {
         self.policies.borrow_mut().remove(&client.number);
 
-        let mut request = DisableHistoryRequest::default();
-        request.prefix = Some(prefix);
+        let request = DisableHistoryRequest { prefix: Some(prefix), ..Default::default() };
         client.send_until_ok(request).await?;
         client.world.count("history: disabled");
         Ok(())

@@ -156,10 +156,12 @@ impl Write<'_> {
         let versions = read_versions(self.client, &key).await?;
         let [newest, .., oldest] = &versions[..] else { return Ok(()) };
 
-        let mut step = RollbackStep::default();
-        step.key = key;
-        step.if_version = Some(if newest.deleted { 0 } else { newest.version });
-        step.to_version = Some(oldest.version);
+        let step = RollbackStep {
+            key,
+            if_version: Some(if newest.deleted { 0 } else { newest.version }),
+            to_version: Some(oldest.version),
+            ..Default::default()
+        };
         self.roll_back(vec![step]).await
     }
 
@@ -170,9 +172,11 @@ impl Write<'_> {
             return Ok(());
         }
 
-        let mut request = PlanRollbackRequest::default();
-        request.prefix = Some(self.folder.to_owned());
-        request.time_ms = self.client.world.pick(&versions).time_ms;
+        let request = PlanRollbackRequest {
+            prefix: Some(self.folder.to_owned()),
+            time_ms: self.client.world.pick(&versions).time_ms,
+            ..Default::default()
+        };
         // A node with a wrong clock may reject the time.
         let plan = self.client.call(async |at, call| Ok(at.api.plan_rollback(request, call).await));
         match plan.await.flatten() {
@@ -211,9 +215,7 @@ impl Write<'_> {
             return Ok(None);
         }
 
-        let mut request = GetVersionRequest::default();
-        request.key = key.into();
-        request.version = version;
+        let request = GetVersionRequest { key: key.into(), version };
         match self.client.send_until_ok(request).await?.version.and_then(|it| it.content) {
             Some(key_version::Content::Value(text)) => Ok(Some(text)),
             Some(raw) => Err(format!("version {version} of {key} is {raw:?}")),
