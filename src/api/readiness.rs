@@ -164,7 +164,7 @@ impl Backlog {
 
 /// Explains why `node` is so degraded that it has withdrawn from service, if it has.
 pub fn why_degraded(node: &Node) -> Option<String> {
-    let reason = node.withdrawal()?;
+    let reason = node.health.withdrawal()?;
     Some(format!("this node is degraded, because {reason}; it serves again after a stable period"))
 }
 
@@ -186,7 +186,7 @@ fn leader_counts(node: &Node, state: &ClusterState) -> LeaderCounts {
         let group = GroupId(id.0);
         if shard.renews(node.name()) {
             standing.copying += 1;
-        } else if node.does_without(group) {
+        } else if node.corruption.does_without(group) {
             standing.damaged += 1;
         } else {
             standing.add(node.replica(group).as_deref());

@@ -471,8 +471,9 @@ impl Agent {
         let local = self.node()?;
         let guard = local.settings().room.reserve_guard();
         let fits = |bytes| guard.admits_bulk(&self.0.directory, bytes);
-        blocking(|| engine.checkpoint_within(&directory, taken, &fits))
-            .inspect_err(|_| local.suspect_corruption(&|group| group == replica.group()))?;
+        blocking(|| engine.checkpoint_within(&directory, taken, &fits)).inspect_err(|_| {
+            local.corruption.suspect_corruption(&|group| group == replica.group());
+        })?;
         if !in_time {
             let message = "the backup's write pause ended before the shard's checkpoint was taken";
             return Err(Error::new(Reason::NoQuorum, message));
@@ -537,7 +538,7 @@ impl Agent {
             }
 
             if let Ok(local) = self.node() {
-                local.suspect_corruption(&|group| group == GroupId(shard));
+                local.corruption.suspect_corruption(&|group| group == GroupId(shard));
             }
             Error::new(Reason::Internal, format!("cannot read {}: {error}", path.display()))
         })
@@ -563,7 +564,7 @@ impl Agent {
             Err(engine::Error::Corruption { offset, detail, .. }) => {
                 let what =
                     format!("a backup found corruption in {file} at offset {offset}: {detail}");
-                local.record_corruption(GroupId(shard), replica, what);
+                local.corruption.record_corruption(GroupId(shard), replica, what);
                 true
             }
             Err(error) => return Err(error.into()),

@@ -269,7 +269,7 @@ impl CopySource<'_> {
     fn report(&self, error: &Error) {
         let is_suspect = matches!(error.kind(), Kind::Corruption | Kind::Internal);
         if let Some(local) = self.local.filter(|_| is_suspect) {
-            local.suspect_corruption(&|group| group != GroupId::META);
+            local.corruption.suspect_corruption(&|group| group != GroupId::META);
         }
     }
 

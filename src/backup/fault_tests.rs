@@ -70,7 +70,7 @@ fn backup_avoids_a_corrupt_leader_that_cannot_be_replaced_yet() {
         let agent = play.agents.lock()[&leader].clone();
         let node = agent.node().expect("it runs");
         let replica = node.replica(group).expect("it leads").id();
-        node.record_corruption(group, replica, "a flipped bit".to_owned());
+        node.corruption.record_corruption(group, replica, "a flipped bit".to_owned());
         let cut = agent.cut().await.expect("an intact replica is up");
         assert!(cut.consistent && cut.shards[0].node != node.name().0, "{cut:?}");
         cluster.end().await;

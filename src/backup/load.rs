@@ -263,7 +263,7 @@ impl Agent {
     async fn wait_for_split(&self) -> Result<()> {
         let start = Instant::now();
         while let Some(state) = self.node()?.meta().state() {
-            let policy = self.node()?.split_policy();
+            let policy = self.node()?.splits.split_policy();
             let is_due = state.has_outgrown_one_shard()
                 && policy.delay(&state).is_zero()
                 && !policy.preference.manual;

@@ -39,7 +39,7 @@ impl Agent {
     /// Reports the time to the history clocks of `shards`, so that no expiry is dated before the
     /// restore.
     pub(super) async fn report_history_time(&self, shards: &[u32]) -> Result<()> {
-        let Some(command) = self.node()?.history_time_report() else { return Ok(()) };
+        let Some(command) = self.node()?.clock.history_time_report() else { return Ok(()) };
         self.send_to_all(shards, &command).await
     }
 
@@ -84,7 +84,7 @@ impl Agent {
     /// Creates a backup's policies, and waits until all shards have them. Idempotent.
     pub async fn load_history_policies(&self, request: &LoadHistoryPoliciesRequest) -> Result<()> {
         let run = request.run;
-        let times = time_records(&request.time_records, self.node()?.cluster_time())?;
+        let times = time_records(&request.time_records, self.node()?.clock.cluster_time())?;
         let scopes = request.policies.iter().map(|policy| Ok((scope_of(policy)?, policy)));
         let policies = scopes.collect::<Result<Vec<_>>>()?;
 

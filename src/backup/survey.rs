@@ -50,7 +50,7 @@ impl Agent {
         let reports = node.replicas().into_iter().map(|replica| ReplicaReport {
             shard: replica.group().0,
             is_leader: replica.is_leader(),
-            is_corrupt: node.is_corrupt(replica.group(), replica.id()),
+            is_corrupt: node.corruption.is_corrupt(replica.group(), replica.id()),
         });
         Ok(reports.collect())
     }

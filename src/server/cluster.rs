@@ -354,14 +354,14 @@ impl Cluster {
             Reason::Corruption => Error::Foreign(format!("{error}; {}", node::RESTORE)),
             _ => Error::Storage(error.to_string()),
         })?;
-        node.set_split_policy(self.split_policy);
-        node.set_cpu_meter(cpu_meter());
-        node.set_check_rate(config.check.rate);
+        node.splits.set_split_policy(self.split_policy);
+        node.splits.set_cpu_meter(cpu_meter());
+        node.checker.set_check_rate(config.check.rate);
         if let Some(rate) = config.cluster.move_rate {
             node.set_resharding_rate(rate);
         }
         if !config.raft.leases {
-            node.disable_lease_reads();
+            node.elections.disable_lease_reads();
         }
 
         let reads = RemoteReadServer::scaled(self.router(), |usual| config.memory.share(usual));
@@ -449,7 +449,8 @@ impl Cluster {
         let stopping = self.stopping.clone();
 
         Some(spawn(async move {
-            let _ = stopping.run_until_cancelled(node.check_on_schedule(interval, delay)).await;
+            let _ =
+                stopping.run_until_cancelled(node.checker.check_on_schedule(interval, delay)).await;
         }))
     }
 
@@ -499,7 +500,7 @@ impl Cluster {
             Err(why) => return Some(why),
         };
 
-        let rejects_clients = self.config.security.dir.is_some() && !node.trusts_users();
+        let rejects_clients = self.config.security.dir.is_some() && !node.users.trusts_users();
         let why = self.readiness.why_not_ready(node, &state);
         why.or_else(|| rejects_clients.then(|| USERS_UNCONFIRMED.to_owned()))
     }
@@ -609,7 +610,7 @@ impl Cluster {
     /// Stops the Raft groups. Called after requests have drained and background tasks have ended.
     pub(super) async fn stop(&self) {
         if let Some(node) = self.node.get() {
-            node.save_clocks(true);
+            node.shard_clocks.save_clocks(true);
             node.stop().await;
         }
     }

@@ -102,7 +102,7 @@ impl Server {
         let _ = spawn_blocking(move || workers.stop()).await;
         if let Some(node) = cluster.node() {
             // The audit log has the events that are lost after a timeout.
-            let _ = timeout_at(started + limit * 13 / 16, node.flush_events()).await;
+            let _ = timeout_at(started + limit * 13 / 16, node.event_log.flush_events()).await;
         }
 
         // A node that still leads, such as a standalone node, may have accepted more writes.
@@ -136,7 +136,7 @@ async fn drain(ports: Vec<JoinHandle<()>>, cluster: &Cluster, mut deadline: Inst
         let probed = async {
             sleep(QUORUM_CHECK_INTERVAL).await;
             let node = cluster.node()?;
-            Some((node, node.responding_voters().await))
+            Some((node, node.quorums.responding_voters().await))
         };
         let probed = tokio::select! {
             biased;
@@ -147,7 +147,7 @@ async fn drain(ports: Vec<JoinHandle<()>>, cluster: &Cluster, mut deadline: Inst
         };
 
         if let Some((node, responding)) = probed
-            && node.stop_groups_without_quorum(&responding).await
+            && node.quorums.stop_groups_without_quorum(&responding).await
         {
             deadline = deadline.min(Instant::now() + GRACE_WITHOUT_QUORUM);
             cause = "no shard has a quorum";

@@ -401,7 +401,7 @@ impl Cluster {
             let mut engines =
                 running.node.environment().list().map_err(|error| error.to_string())?;
             engines.retain(|name| !kept.iter().any(|group| is_engine_of(*group, name)));
-            engines.retain(|name| !running.node.is_retained_log(&state, name));
+            engines.retain(|name| !running.node.retired_logs.is_retained_log(&state, name));
             if !groups.is_empty() || !engines.is_empty() {
                 return Err(format!("node {node} has not erased {groups:?} and {engines:?}"));
             }
@@ -611,7 +611,7 @@ impl Cluster {
         );
         let node = process.run(node).await?;
         if !self.members.lock()[index].has_lease_reads {
-            node.disable_lease_reads();
+            node.elections.disable_lease_reads();
         }
         if let Some(started) = self.started.get() {
             process.enter(|| started(index, &node));

@@ -42,7 +42,7 @@ impl Api {
 
             // The index exists, so a failure to read its progress must not fail the call.
             catalog.indexes.retain(|_, index| index.name() == request.name);
-            let progress = router.index_progress(&catalog, call.deadline).await;
+            let progress = router.indexes().index_progress(&catalog, call.deadline).await;
             let progress = progress.unwrap_or_default();
 
             let mut response = CreateIndexResponse::default();
@@ -72,8 +72,8 @@ impl Api {
             let measured = measurable(&state, &call.caller);
             let members: Vec<_> = state.members.keys().cloned().collect();
             let deadline = shard_deadline(call.deadline);
-            let progress = router.index_progress(&catalog, call.deadline);
-            let statistics = router.index_statistics(&measured, &members, deadline);
+            let progress = router.indexes().index_progress(&catalog, call.deadline);
+            let statistics = router.indexes().index_statistics(&measured, &members, deadline);
             let (progress, statistics) = join(progress, statistics).await;
             let progress = progress?;
 

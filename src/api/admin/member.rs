@@ -109,7 +109,7 @@ impl Member {
     }
 
     fn degradation(&self, name: &NodeName) -> Option<Degradation> {
-        self.node.get()?.health_of(name)?.degradation
+        self.node.get()?.health.health_of(name)?.degradation
     }
 
     fn meta_voters(&self) -> Vec<u64> {
@@ -201,11 +201,11 @@ impl ClusterAdmin for Member {
     }
 
     fn degradation(&self) -> Option<String> {
-        Some(self.node.get()?.withdrawal()?.to_string())
+        Some(self.node.get()?.health.withdrawal()?.to_string())
     }
 
     fn damage(&self) -> Vec<String> {
-        self.node().map_or_default(|node| node.damage())
+        self.node().map_or_default(|node| node.corruption.damage())
     }
 
     fn backups(&self) -> Option<BackupPlan> {
@@ -334,7 +334,7 @@ impl ClusterAdmin for Member {
     }
 
     fn start_check(&self, shard: Option<ShardId>) -> ClusterFuture<admin::StartCheckResponse> {
-        let id = self.node().and_then(|node| node.start_check(shard));
+        let id = self.node().and_then(|node| node.checker.start_check(shard));
         ready(id.map(|id| admin::StartCheckResponse { node: self.own.0.clone(), id })).boxed()
     }
 
@@ -345,7 +345,7 @@ impl ClusterAdmin for Member {
         offset: u32,
     ) -> ClusterFuture<admin::GetCheckResponse> {
         let node = self.node().cloned();
-        async move { node?.check_report(&name, id, offset).await }.boxed()
+        async move { node?.checker.check_report(&name, id, offset).await }.boxed()
     }
 
     fn users(&self) -> Result<Arc<Document>> {
@@ -361,9 +361,9 @@ impl ClusterAdmin for Member {
         let node = self.node().cloned();
         async move {
             let node = node?;
-            let done = node.commit_users(change).await?;
+            let done = node.users.commit_users(change).await?;
             change_committed();
-            let pending = node.propagate_users().await;
+            let pending = node.users.propagate_users().await;
             Ok(UserChangeResult { done, pending: pending.into_iter().map(|node| node.0).collect() })
         }
         .boxed()

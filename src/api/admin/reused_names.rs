@@ -54,7 +54,7 @@ impl Api {
         let router = self.router(self.authorize(caller, Permission::Admin)?);
         let deadline = Instant::now() + self.0.limits.deadline_default;
         let user = LeaseUser::Named(name.clone());
-        if router.list_leases(LeaseId::MIN, &user, 1, deadline).await?.is_empty() {
+        if router.leases().list_leases(LeaseId::MIN, &user, 1, deadline).await?.is_empty() {
             return Ok(());
         }
 

@@ -30,13 +30,13 @@ pub(super) async fn start(
 ) -> Result<SplitClusterResponse> {
     let SplitClusterRequest { shards, key_groups, dry_run } = request;
     let key_groups = key_group_rule::decode(key_groups.as_ref())?;
-    let preference = node.split_policy().preference;
+    let preference = node.splits.split_policy().preference;
 
     // A node with an outdated state must not choose a count for a cluster that is already split.
     let checked = node.meta().confirmed().await?;
     let mut request = SplitRequest { shards, key_groups };
     if checked.awaits_split() {
-        request = node.complete_split_request(request).await;
+        request = node.splits.complete_split_request(request).await;
     }
 
     let layout = checked.requested_layout(request, preference).map_err(rejected)?;
@@ -44,7 +44,7 @@ pub(super) async fn start(
     if !planned.begin_resharding(layout, reached).map_err(rejected)? {
         return Ok(response(&checked, layout));
     }
-    node.check_split_space(&planned).await?;
+    node.splits.check_split_space(&planned).await?;
     if dry_run {
         return Ok(response(&checked, layout));
     }

@@ -149,7 +149,8 @@ impl EtcdService {
         let revision =
             Revision::try_from(request.revision).map_err(|_| to_status(EtcdError::Compacted))?;
 
-        let current = router.etcd_compact(revision, call.deadline).await.map_err(to_status)?;
+        let current =
+            router.etcd().etcd_compact(revision, call.deadline).await.map_err(to_status)?;
         Ok(Response::new(CompactionResponse { header: self.header(current) }))
     }
 
@@ -172,7 +173,7 @@ impl EtcdService {
         }
 
         let user = self.txn_user(&txn, &call.caller);
-        let result = router.etcd_txn(txn, user, freshness, call.deadline).await;
+        let result = router.etcd().etcd_txn(txn, user, freshness, call.deadline).await;
         let result = result.map_err(to_status);
         for (path, record) in records {
             let deleted = result.as_ref().map(|(_, result)| deleted_at(result, &path));
@@ -226,7 +227,7 @@ impl EtcdService {
         }
 
         let router = self.authorize(&call.caller, Permission::Known)?;
-        let bounds = Box::pin(router.etcd_revisions(Freshness::Linearizable, call.deadline))
+        let bounds = Box::pin(router.etcd().etcd_revisions(Freshness::Linearizable, call.deadline))
             .await
             .map_err(to_status)?;
         Ok(if bounds.compacted.is_none() { NEVER_COMPACTED } else { 0 })

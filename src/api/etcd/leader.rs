@@ -28,7 +28,7 @@ impl EtcdService {
         }
 
         let deadline = self.peer_deadline(deadline);
-        let read = self.unchecked_router().etcd_revisions(Freshness::Linearizable, deadline);
+        let read = self.unchecked_router().etcd().etcd_revisions(Freshness::Linearizable, deadline);
         let no_quorum = |_| Error::new(Reason::NoQuorum, "the leader has not confirmed its quorum");
         Box::pin(read).await.map(drop).map_err(no_quorum)
     }

@@ -101,6 +101,7 @@ impl EtcdService {
             let router = self.authorize(&call.caller, WRITER)?;
             let id = lease_id(request.id).ok_or_else(|| to_status(EtcdError::LeaseNotFound))?;
             let revision = router
+                .etcd()
                 .etcd_revoke(id, self.api.lease_writer(&call.caller), call.deadline)
                 .await
                 .map_err(to_status)?;
@@ -148,7 +149,8 @@ impl EtcdService {
             if let Some(lease) = leases.first().filter(|_| request.keys) {
                 keys = self.attached_keys(router, lease.id, &call).await?;
                 // If the lease has ended meanwhile, some of its keys are missing.
-                leases = router.etcd_find_leases(ids, call.deadline).await.map_err(to_status)?;
+                leases =
+                    router.etcd().etcd_find_leases(ids, call.deadline).await.map_err(to_status)?;
             }
 
             let missing = LeaseTimeToLiveResponse {
@@ -180,6 +182,7 @@ impl EtcdService {
             let router = self.authorize(&call.caller, Permission::Known)?;
             let leases = leases_by_deadline(router, &call).await?;
             let bounds = router
+                .etcd()
                 .etcd_revisions(Freshness::Linearizable, call.deadline)
                 .await
                 .map_err(to_status)?;
@@ -219,7 +222,7 @@ impl EtcdService {
             loop {
                 let random = || key_hash(random_id().as_bytes());
                 let id = chosen.unwrap_or_else(|| generated_id(now_ms, random()));
-                match router.etcd_grant(id, ttl, owner, limit, call.deadline).await {
+                match router.etcd().etcd_grant(id, ttl, owner, limit, call.deadline).await {
                     Err(EtcdFailure::Rejected(EtcdError::LeaseExists)) if chosen.is_none() => {}
                     revision => return Ok((id, revision.map_err(to_status)?)),
                 }
@@ -243,7 +246,7 @@ impl EtcdService {
 
         loop {
             let (page, next) =
-                router.etcd_lease_keys(id, from, call.deadline).await.map_err(to_status)?;
+                router.etcd().etcd_lease_keys(id, from, call.deadline).await.map_err(to_status)?;
             for key in page {
                 self.authorize(&call.caller, Permission::Read(&key))?;
                 bytes += key.as_bytes().len() + ELEMENT_BYTES;
@@ -323,7 +326,7 @@ async fn renew(
 
     let live: Vec<_> =
         accepted.iter().filter_map(|(_, lease)| lease.map(|lease| lease.id)).collect();
-    let ended = router.renew_leases(&live, &user, deadline).await.map_err(to_status)?;
+    let ended = router.leases().renew_leases(&live, &user, deadline).await.map_err(to_status)?;
 
     let responses = accepted.into_iter().map(|(id, lease)| {
         let ttl = lease
@@ -341,8 +344,8 @@ async fn find(
     ids: Vec<LeaseId>,
     deadline: Instant,
 ) -> Result<(Revision, Vec<LiveLease>), Status> {
-    let bounds = router.etcd_revisions(Freshness::Linearizable, deadline);
-    let leases = router.etcd_find_leases(ids, deadline).err_into();
+    let bounds = router.etcd().etcd_revisions(Freshness::Linearizable, deadline);
+    let leases = router.etcd().etcd_find_leases(ids, deadline).err_into();
     let (bounds, leases) = Box::pin(try_join(bounds, leases)).await.map_err(to_status)?;
     Ok((bounds.current, leases))
 }
@@ -363,6 +366,7 @@ async fn leases_by_deadline(
             .await
             .map_err(to_status)?;
         let page = router
+            .leases()
             .list_leases(from, &user, LIST_PAGE + 1, call.deadline)
             .await
             .map_err(to_status)?;

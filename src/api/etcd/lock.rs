@@ -154,8 +154,10 @@ impl Withdrawal {
 
         async move {
             if let Some(txn) = txn
-                && let Err(error) =
-                    router.etcd_txn(txn, LeaseUser::Any, Freshness::Linearizable, deadline).await
+                && let Err(error) = router
+                    .etcd()
+                    .etcd_txn(txn, LeaseUser::Any, Freshness::Linearizable, deadline)
+                    .await
             {
                 tracing::warn!(
                     ?error,
@@ -267,7 +269,7 @@ pub(super) async fn run(
     call: &Call,
 ) -> Result<(Revision, TxnResult), Status> {
     let user = service.txn_user(&txn, &call.caller);
-    let result = router.etcd_txn(txn, user, Freshness::Linearizable, call.deadline).await;
+    let result = router.etcd().etcd_txn(txn, user, Freshness::Linearizable, call.deadline).await;
     result.map_err(|failure| match failure {
         EtcdFailure::Rejected(EtcdError::LeaseNotFound) => {
             Status::unknown(to_status(failure).message())

@@ -109,8 +109,9 @@ impl EtcdService {
         call.memory.reserve_response(PAGE_BYTES, call.deadline).await.map_err(to_status)?;
 
         // Catch up with all acknowledged writes, but still hash a replica that has lost its quorum.
-        let barrier =
-            router.etcd_revisions(Freshness::Linearizable, self.peer_deadline(call.deadline));
+        let barrier = router
+            .etcd()
+            .etcd_revisions(Freshness::Linearizable, self.peer_deadline(call.deadline));
         let _ = Box::pin(barrier).await;
 
         let revision = (request.revision > 0).then_some(request.revision.cast_unsigned());
@@ -159,7 +160,7 @@ impl EtcdService {
             downgrade_info: Some(DowngradeInfo::default()),
             ..StatusResponse::default()
         };
-        if let Ok(replica) = self.unchecked_router().etcd_shard().status() {
+        if let Ok(replica) = self.unchecked_router().etcd().etcd_shard().status() {
             status.db_size = replica.engine.disk_bytes.cast_signed();
             status.db_size_in_use = replica.engine.bytes.cast_signed();
             status.leader = replica.group.leader.map_or(0, |name| member_id(&name.0));
@@ -200,7 +201,7 @@ impl EtcdService {
             if name == node.name() {
                 return self.is_disk_full();
             }
-            node.health_of(name).is_some_and(|health| health.sample.is_disk_full)
+            node.health.health_of(name).is_some_and(|health| health.sample.is_disk_full)
         };
 
         let names = self.api.etcd_members()?.into_iter().map(|member| member.name);
@@ -221,7 +222,8 @@ impl EtcdService {
         }
 
         let deadline = self.peer_deadline(deadline);
-        let bounds = self.unchecked_router().etcd_revisions(Freshness::Stale, deadline).await;
+        let bounds =
+            self.unchecked_router().etcd().etcd_revisions(Freshness::Stale, deadline).await;
         bounds.ok().map(|bounds| bounds.current)
     }
 }

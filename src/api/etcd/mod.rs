@@ -273,7 +273,7 @@ impl EtcdService {
     }
 
     fn route(&self) -> &ShardRoute {
-        self.unchecked_router().etcd_shard().route()
+        self.unchecked_router().etcd().etcd_shard().route()
     }
 
     /// Returns the router without authorization. Use it only for the fields of the response header,

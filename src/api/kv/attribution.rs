@@ -160,6 +160,6 @@ pub(super) fn attribution_fields<'a>(
     Ok(AttributionFields {
         user: caller.name().filter(|_| caller.is_user()).unwrap_or_default(),
         comment: comment.unwrap_or_default(),
-        ..AttributionFields::at(node.cluster_time())
+        ..AttributionFields::at(node.clock.cluster_time())
     })
 }

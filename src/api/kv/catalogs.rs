@@ -53,13 +53,14 @@ impl Api {
         call: &Call,
     ) -> Result<(bool, C)> {
         let change = |state: &mut ClusterState| Ok((C::of(state).clone(), transition(state)?));
-        let commit = router.change_catalog(self.catalog_node::<C>()?, &change, call.deadline);
+        let commit =
+            router.catalogs().change_catalog(self.catalog_node::<C>()?, &change, call.deadline);
         let ((before, result), after) = Box::pin(commit).await?;
 
         describe_change(describe(&before, &after, result));
         change_committed();
 
-        router.publish_catalog(&after, call.deadline).await;
+        router.catalogs().publish_catalog(&after, call.deadline).await;
         Ok((result, after))
     }
 

@@ -40,7 +40,8 @@ impl Api {
             let request_id = call.request_id(request.request_id.as_deref())?;
             let owner = call.caller.principal().unwrap_or_default();
             let limit = LeaseLimit::new(self.has_lease_shares());
-            let id = router.grant_lease(ttl, owner, limit, request_id, call.deadline).await?;
+            let id =
+                router.leases().grant_lease(ttl, owner, limit, request_id, call.deadline).await?;
             Ok(GrantLeaseResponse { id: id.get() })
         })
         .await
@@ -58,7 +59,7 @@ impl Api {
             let ids: Vec<_> =
                 request.ids.into_iter().map(validate::lease_id).collect::<Result<_>>()?;
             let user = self.lease_writer(&call.caller);
-            let ended = router.renew_leases(&ids, &user, call.deadline).await?;
+            let ended = router.leases().renew_leases(&ids, &user, call.deadline).await?;
             Ok(RenewLeasesResponse { ended: ended.into_iter().map(LeaseId::get).collect() })
         })
         .await
@@ -76,7 +77,7 @@ impl Api {
             let user = self.lease_writer(&call.caller);
             let router = router.attributed(self.attribution(&call.caller)?);
             Ok(RevokeLeaseResponse {
-                revoked: router.revoke_lease(id, &user, call.deadline).await?,
+                revoked: router.leases().revoke_lease(id, &user, call.deadline).await?,
             })
         })
         .await
@@ -92,13 +93,13 @@ impl Api {
             let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
             let (id, user) = (validate::lease_id(request.id)?, lease_user(&call.caller));
             let Lease { granted_ttl, ttl, owner, .. } =
-                describe(router.get_lease(id, &user, call.deadline).await?);
+                describe(router.leases().get_lease(id, &user, call.deadline).await?);
             let (mut keys, mut more_keys) = (Vec::new(), false);
             if request.keys {
                 call.memory
                     .reserve_response(self.read_bytes(KEYS_MAX, true), call.deadline)
                     .await?;
-                let mut report = router.lease_keys(id, call.deadline).await?;
+                let mut report = router.leases().lease_keys(id, call.deadline).await?;
                 report.keys.retain(|key| allow(&call.caller, Permission::Read(key)).is_ok());
                 keys.extend(report.keys.into_iter().map(Key::into_string));
                 more_keys = report.more_keys;
@@ -120,7 +121,7 @@ impl Api {
             let from = validate::lease_page_token(&request.page_token)?;
             call.memory.reserve_response(limit * LISTED_BYTES, call.deadline).await?;
             let user = lease_user(&call.caller);
-            let leases = router.list_leases(from, &user, limit + 1, call.deadline).await?;
+            let leases = router.leases().list_leases(from, &user, limit + 1, call.deadline).await?;
             let next_page_token = leases.get(limit).map_or_default(|it| it.id.to_string());
             let leases = leases.into_iter().take(limit).map(describe).collect();
             Ok(call.memory.settle(ListLeasesResponse { leases, next_page_token }))

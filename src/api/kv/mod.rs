@@ -325,7 +325,7 @@ impl Api {
     pub(super) async fn stats(&self, _: StatsRequest, call: Call) -> Result<StatsResponse> {
         let router = self.router(allow(&call.caller, Permission::Observe)?);
         let peers_can_count = self.0.cluster.check_capability(Capability::ExactCounts).is_ok();
-        let counts = router.counts(peers_can_count).await?;
+        let counts = router.statistics().counts(peers_can_count).await?;
         let api = self.clone();
         let collected = spawn_blocking(move || api.collect_stats(counts)).await;
         collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))

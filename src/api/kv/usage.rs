@@ -32,8 +32,10 @@ impl Api {
             self.0.cluster.check_capability(Capability::Usage)?;
 
             call.memory.reserve_response(WORKING_BYTES, call.deadline).await?;
-            let report =
-                router.folder_usage(prefix.clone(), delimiter, limit, call.deadline).await?;
+            let report = router
+                .usage()
+                .folder_usage(prefix.clone(), delimiter, limit, call.deadline)
+                .await?;
 
             // Keys that were not counted may be direct keys too.
             let is_estimate = report.direct.is_estimate || report.other.is_estimate;

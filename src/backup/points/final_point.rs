@@ -116,8 +116,8 @@ async fn quorum_lost(node: &Node) {
     loop {
         sleep(POLL_INTERVAL).await;
 
-        let responding = node.responding_voters().await;
-        if !node.has_all_quorums(&responding) {
+        let responding = node.quorums.responding_voters().await;
+        if !node.quorums.has_all_quorums(&responding) {
             return;
         }
     }

@@ -8,7 +8,6 @@ use kvstore_core::telemetry::Metrics;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Node;
 use crate::raft::ask::AskKind;
 use crate::raft::message::Request;
 use crate::raft::types::GroupId;
@@ -19,7 +18,7 @@ const IDLE_DELAY: Duration = Duration::from_millis(100);
 
 /// The requests of local clients, and the requests that other nodes send for their clients.
 #[derive(Default)]
-pub(super) struct ClientActivity {
+pub struct ClientActivity {
     has_peer_request: AtomicBool,
     last_sample: Mutex<Sample>,
 }
@@ -42,14 +41,12 @@ impl ClientActivity {
             self.has_peer_request.store(true, Ordering::Relaxed);
         }
     }
-}
 
-impl Node {
     /// True if clients have read or written since the previous call, or shortly before it.
     pub fn has_active_clients(&self, metrics: &Metrics) -> bool {
-        let mut sample = self.activity.last_sample.lock();
+        let mut sample = self.last_sample.lock();
         let local_requests = local_requests(metrics);
-        let has_peer_request = self.activity.has_peer_request.swap(false, Ordering::Relaxed);
+        let has_peer_request = self.has_peer_request.swap(false, Ordering::Relaxed);
 
         if has_peer_request || local_requests != sample.local_requests {
             *sample = Sample { local_requests, active_at: Some(Instant::now()) };

@@ -22,7 +22,7 @@
 //! Used by `node/replicas` (when opening replicas, and in each reconciliation round),
 //! `server/cluster` (before startup) and `node/check`.
 
-mod repair;
+pub(super) mod repair;
 mod scrub;
 
 use std::collections::BTreeMap;
@@ -35,9 +35,11 @@ use kvstore_core::error::{Cause, Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use kvstore_storage::engine::{Direction, Environment, KeyRange};
 use kvstore_storage::util::fs::{DAMAGED, FileSystem};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Node;
+use super::Host;
+use super::check::Checks;
 use super::replica_table::ReplicaTable;
 use crate::raft::Replica;
 use crate::raft::log::LogStore;
@@ -147,7 +149,22 @@ pub fn quarantined_paths(fs: &dyn FileSystem, data: &Path) -> Vec<PathBuf> {
     found
 }
 
-impl Node {
+/// Records which local replicas are corrupt.
+pub struct Corruption {
+    host: Arc<Host>,
+    corrupt_replicas: Mutex<CorruptReplicas>,
+    checks: Arc<Checks>,
+}
+
+impl Corruption {
+    pub(super) fn new(host: &Arc<Host>, checks: &Arc<Checks>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            corrupt_replicas: Mutex::default(),
+            checks: Arc::clone(checks),
+        })
+    }
+
     /// Records that a replica cannot be opened, so that the node continues without it.
     pub(super) fn record_open_failure(&self, id: GroupId, replica: ReplicaId, error: &Error) {
         let what = error.message().to_owned();
@@ -155,16 +172,16 @@ impl Node {
             "{}: the local replica is corrupt and was not started: {what}",
             ShardId(id.0)
         );
-        if self.is_standalone.load(Ordering::Acquire) {
+        if self.host.is_standalone.load(Ordering::Acquire) {
             tracing::error!(
                 "{} is unavailable, but all other shards are served: {RESTORE}",
                 ShardId(id.0)
             );
         }
 
-        if let Some(route) = self.route(id) {
+        if let Some(route) = self.host.route(id) {
             // Clients see only the path relative to the data directory.
-            let directory = format!("{}/", self.directory.display());
+            let directory = format!("{}/", self.host.directory.display());
             let what = what.replace(&directory, "");
             let message = format!(
                 "{} is corrupt, and no other node has a replica of it: {what}; {RESTORE}",
@@ -199,9 +216,9 @@ impl Node {
         // erased replica would hide later corruption in the same group.
         let mut damages = self.corrupt_replicas.lock();
         if damages.get(&id).is_none_or(|damage| damage.replica != replica) {
-            self.replica_with_id(id, replica)?;
+            self.host.replica_with_id(id, replica)?;
             tracing::error!("{id}: replacing the replica on this node: {reason}");
-            self.settings.metrics.checks.replacements.inc();
+            self.host.settings.metrics.checks.replacements.inc();
             damages.insert(id, CorruptReplica::new(replica, reason, true));
         }
         Ok(())
@@ -210,7 +227,11 @@ impl Node {
     /// Returns true if a read, a backup or a scrub has found corruption in a running replica.
     pub(super) fn has_known_corruption(&self, replica: &Replica) -> bool {
         self.is_corrupt(replica.group(), replica.id())
-            || self.scrub_findings().iter().any(|(group, _)| *group == replica.group())
+            || self
+                .checks
+                .scrub_findings(&self.host)
+                .iter()
+                .any(|(group, _)| *group == replica.group())
     }
 
     /// Returns why the node must restart to replace its replica of the meta group, if it must.
@@ -232,7 +253,7 @@ impl Node {
 
     /// Clears the corruption record of an erased replica. Returns true if there was a record.
     pub(super) fn clear_corruption(&self, id: GroupId) -> bool {
-        if let Some(route) = self.route(id) {
+        if let Some(route) = self.host.route(id) {
             route.set_corruption(None);
         }
         self.corrupt_replicas.lock().remove(&id).is_some()
@@ -241,7 +262,7 @@ impl Node {
     /// Describes this node's corrupt replicas, and the corrupt files that were moved aside.
     /// Performs blocking I/O.
     pub fn damage(&self) -> Vec<String> {
-        let is_standalone = self.is_standalone.load(Ordering::Acquire);
+        let is_standalone = self.host.is_standalone.load(Ordering::Acquire);
         let next = if is_standalone { RESTORE } else { "the other nodes will replace the replica" };
         let describe = |(id, damage): (&GroupId, &CorruptReplica)| {
             let next = damage.refused.as_deref().unwrap_or(next);
@@ -251,10 +272,14 @@ impl Node {
         let mut all: Vec<_> = damages.iter().map(describe).collect();
 
         let next = if is_standalone { RESTORE } else { AWAITS_MAJORITY };
-        let scrubbed = self.scrub_findings().into_iter().filter(|it| !damages.contains_key(&it.0));
+        let scrubbed = self
+            .checks
+            .scrub_findings(&self.host)
+            .into_iter()
+            .filter(|it| !damages.contains_key(&it.0));
         all.extend(scrubbed.map(|(id, what)| format!("{id}: {what}; {next}")));
 
-        let aside = quarantined_paths(&*self.settings.fs, &self.directory);
+        let aside = quarantined_paths(&*self.host.settings.fs, &self.host.directory);
         all.extend(aside.into_iter().map(|path| {
             format!(
                 "corrupt data at {} was set aside; remove it when it is no longer needed",
@@ -266,7 +291,7 @@ impl Node {
 
     /// Records the corruption that the engines of running replicas have detected.
     pub(super) fn record_runtime_corruption(&self) {
-        for replica in self.replicas.load().values() {
+        for replica in self.host.replicas.load().values() {
             let Some(error) = replica.state().engine().damage() else { continue };
             let damage = CorruptReplica::new(replica.id(), error.to_string(), true);
             let id = replica.group();
@@ -281,7 +306,7 @@ impl Node {
     /// replica is replaced. Does nothing if the replica has left this node.
     pub fn record_corruption(&self, id: GroupId, replica: ReplicaId, what: String) {
         let mut damages = self.corrupt_replicas.lock();
-        if self.replica_with_id(id, replica).is_ok() {
+        if self.host.replica_with_id(id, replica).is_ok() {
             damages.entry(id).or_insert_with(|| {
                 tracing::error!("{}: the local replica is corrupt: {what}", ShardId(id.0));
                 CorruptReplica::new(replica, what, true)
@@ -292,7 +317,7 @@ impl Node {
     /// Requests a scrub of the local replicas that `is_affected` selects, after a reader of whole
     /// files has failed. Corruption that the scrub confirms is repaired like that of a failed read.
     pub fn suspect_corruption(&self, is_affected: &dyn Fn(GroupId) -> bool) {
-        for (_, replica) in self.replicas.load().iter().filter(|(id, _)| is_affected(**id)) {
+        for (_, replica) in self.host.replicas.load().iter().filter(|(id, _)| is_affected(**id)) {
             replica.state().suspicion.raise();
         }
     }

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
 use kvstore_net::proto::admin::{NodeHealth, PeerLink};
 
-use super::Node;
+use crate::node::health::HealthMonitor;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
 use crate::raft::health::{LinkFault, LinkHealth, LinkState};
@@ -31,11 +31,11 @@ const ROUND_TRIPS_PER_REQUEST: u32 = 8;
 /// Keeps a call that queries peers within a client's default timeout.
 const ALLOWANCE_MAX: Duration = Duration::from_secs(2);
 
-impl Node {
+impl HealthMonitor {
     /// Makes the allowance of the most distant peer available to the routes.
     pub(super) fn publish_round_trip_allowance(&self) {
         let longest = self.links().values().map(allowance).max();
-        self.health.set_round_trip_allowance(longest.unwrap_or_default());
+        self.health_table.set_round_trip_allowance(longest.unwrap_or_default());
     }
 
     pub(super) fn respond_with_links(&self) -> Bytes {
@@ -50,7 +50,7 @@ impl Node {
 
     /// Returns true if the link to `peer` is down, although other nodes reach the peer.
     pub fn is_severed_from(&self, peer: &NodeName) -> bool {
-        self.health.link_fault(peer) == Some(LinkFault::Severed)
+        self.health_table.link_fault(peer) == Some(LinkFault::Severed)
     }
 
     /// Returns this node's links, ordered by peer.
@@ -58,7 +58,7 @@ impl Node {
         let describe = |(peer, health): (NodeName, LinkHealth)| {
             let mut link = PeerLink::default();
             // The transport detects immediately that a peer has exited, and the link's meter only later.
-            if self.settings.transport.reaches(&peer) {
+            if self.host.settings.transport.reaches(&peer) {
                 health.state.name().clone_into(&mut link.state);
                 link.round_trip_seconds = health.round_trip.map(|time| time.as_secs_f64());
             } else {
@@ -72,7 +72,8 @@ impl Node {
 
     /// Returns the links of each peer that responds. Empty below cluster version 5.
     pub async fn collect_links(&self) -> BTreeMap<String, Vec<PeerLink>> {
-        if !self.meta.state().is_some_and(|state| state.has_capability(Capability::LinkHealth)) {
+        if !self.host.meta.state().is_some_and(|state| state.has_capability(Capability::LinkHealth))
+        {
             return BTreeMap::new();
         }
 
@@ -80,7 +81,7 @@ impl Node {
         peers.retain(|_, link| link.state != LinkState::Down);
         let reports = peers.into_iter().map(|(peer, link)| async move {
             let limit = LINKS_TIMEOUT + allowance(&link);
-            let report = LINKS.call(self, &peer, &(), limit).await.ok()?;
+            let report = LINKS.call(&self.host, &peer, &(), limit).await.ok()?;
             Some((peer.0, report.links))
         });
         join_all(reports).await.into_iter().flatten().collect()

@@ -12,7 +12,7 @@ use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_net::peers::transport::Lane;
 use tokio::time::{Instant, sleep};
 
-use super::Node;
+use super::Host;
 use crate::raft::DiskPressure;
 use crate::raft::ask::AskKind;
 use crate::raft::message::{Envelope, Request};
@@ -29,42 +29,38 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 const LOW_GARBAGE_PERCENT: u8 = 15;
 const FULL_GARBAGE_PERCENT: u8 = 1;
 
-impl Node {
-    /// Monitors the free disk space, as the module documentation describes.
-    pub(super) async fn relieve_disk_pressure(self: Arc<Self>) {
-        let mut handled = DiskPressure::None;
-        let mut handled_at = Instant::now();
-        loop {
-            let pressure = self.settings.room.pressure();
-            if pressure > handled || handled_at.elapsed() >= REPEAT_INTERVAL {
-                handled = pressure;
-                handled_at = Instant::now();
-                match pressure {
-                    DiskPressure::None | DiskPressure::Near => {}
-                    DiskPressure::Low => self.environment.reclaim_space(LOW_GARBAGE_PERCENT),
-                    DiskPressure::Full => {
-                        self.send_disk_full_notices();
-                        self.environment.reclaim_space(FULL_GARBAGE_PERCENT);
-                    }
+/// Monitors the free disk space, as the module documentation describes.
+pub(super) async fn relieve_disk_pressure(host: Arc<Host>) {
+    let mut handled = DiskPressure::None;
+    let mut handled_at = Instant::now();
+    loop {
+        let pressure = host.settings.room.pressure();
+        if pressure > handled || handled_at.elapsed() >= REPEAT_INTERVAL {
+            handled = pressure;
+            handled_at = Instant::now();
+            match pressure {
+                DiskPressure::None | DiskPressure::Near => {}
+                DiskPressure::Low => host.environment.reclaim_space(LOW_GARBAGE_PERCENT),
+                DiskPressure::Full => {
+                    send_disk_full_notices(&host);
+                    host.environment.reclaim_space(FULL_GARBAGE_PERCENT);
                 }
             }
-
-            sleep(pressure.poll_interval()).await;
         }
+
+        sleep(pressure.poll_interval()).await;
     }
+}
 
-    fn send_disk_full_notices(&self) {
-        let state =
-            self.meta.state().filter(|state| state.has_capability(Capability::DiskFullNotices));
-        let Some(state) = state else { return };
-        let settings = &self.settings;
-        let envelope = Envelope::of_caller(settings.cluster, GroupId::META);
-        for node in state.members.keys().filter(|node| **node != settings.node) {
-            let notice = Request::Ask(Bytes::from_static(DISK_FULL_NOTICE)).encode(&envelope);
-            let call =
-                settings.transport.call(node, Lane::Control, notice, settings.election_timeout);
-            // Ignore failures, because the notice is repeated.
-            spawn(async move { drop(call.await) });
-        }
+fn send_disk_full_notices(host: &Host) {
+    let state = host.meta.state().filter(|state| state.has_capability(Capability::DiskFullNotices));
+    let Some(state) = state else { return };
+    let settings = &host.settings;
+    let envelope = Envelope::of_caller(settings.cluster, GroupId::META);
+    for node in state.members.keys().filter(|node| **node != settings.node) {
+        let notice = Request::Ask(Bytes::from_static(DISK_FULL_NOTICE)).encode(&envelope);
+        let call = settings.transport.call(node, Lane::Control, notice, settings.election_timeout);
+        // Ignore failures, because the notice is repeated.
+        spawn(async move { drop(call.await) });
     }
 }

@@ -9,10 +9,11 @@ use futures::future::{BoxFuture, Either, join_all};
 use kvstore_core::types::ShardId;
 use kvstore_net::peers::transport::{Receiver, RequestHandler};
 
+use super::coalesced_heartbeats::handle_coalesced_heartbeat;
 use super::controller::resharding::verification::witness;
 use super::disk_pressure::DISK_FULL_NOTICE;
 use super::space_recovery::SIZE_REQUEST;
-use super::{Node, users};
+use super::{Host, Node, users};
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
 use crate::raft::files::{directory_bytes, remove_files};
@@ -23,58 +24,56 @@ use crate::raft::state::StateLog;
 use crate::raft::types::{NodeName, ReplicaId};
 use crate::raft::{FollowerRead, confirm_followers};
 
-impl Node {
-    /// Validates the envelope and returns the replica that the message addresses.
-    fn addressed(
-        &self,
-        from: &NodeName,
-        envelope: &Envelope,
-        request: &Request,
-    ) -> Result<Arc<Replica>, Rejection> {
-        let refuse = |why: String| Err(Rejection::NotHere(why));
-        if envelope.cluster != self.settings.cluster {
-            return refuse(format!(
-                "a message for cluster {} was sent to node {}, which belongs to cluster {}",
-                envelope.cluster, self.settings.node, self.settings.cluster
-            ));
-        }
-
-        let Some(replica) = self.replica(envelope.group) else {
-            return refuse(format!(
-                "no replica of {} exists on node {}",
-                envelope.group, self.settings.node
-            ));
-        };
-        if request.is_of_caller() && envelope.from == 0 && envelope.to == 0 {
-            return Ok(replica);
-        }
-
-        if replica.id() != envelope.to {
-            return refuse(format!(
-                "replica {} of {} is not on node {}",
-                envelope.to, envelope.group, self.settings.node
-            ));
-        }
-        let known = self.known_node(&replica, envelope.from);
-        if known.is_some_and(|node| node != *from) {
-            return refuse(format!(
-                "replica {} of {} is not on node {from}, which sent the message",
-                envelope.from, envelope.group
-            ));
-        }
-        Ok(replica)
+/// Validates the envelope and returns the replica that the message addresses.
+fn addressed(
+    host: &Host,
+    from: &NodeName,
+    envelope: &Envelope,
+    request: &Request,
+) -> Result<Arc<Replica>, Rejection> {
+    let refuse = |why: String| Err(Rejection::NotHere(why));
+    if envelope.cluster != host.settings.cluster {
+        return refuse(format!(
+            "a message for cluster {} was sent to node {}, which belongs to cluster {}",
+            envelope.cluster, host.settings.node, host.settings.cluster
+        ));
     }
 
-    /// Returns the node that hosts `replica_id`, if known. It can be unknown because a new replica
-    /// has no membership yet, and a leader may be newer than this node's copy of the cluster state.
-    fn known_node(&self, replica: &Replica, replica_id: ReplicaId) -> Option<NodeName> {
-        replica.node_of(replica_id).or_else(|| {
-            let state = self.meta.state()?;
-            let shard = state.shard(ShardId(replica.group().0))?;
-            let found = shard.replicas().find(|(other, _)| *other == replica_id);
-            found.map(|(_, node)| node.clone())
-        })
+    let Some(replica) = host.replica(envelope.group) else {
+        return refuse(format!(
+            "no replica of {} exists on node {}",
+            envelope.group, host.settings.node
+        ));
+    };
+    if request.is_of_caller() && envelope.from == 0 && envelope.to == 0 {
+        return Ok(replica);
     }
+
+    if replica.id() != envelope.to {
+        return refuse(format!(
+            "replica {} of {} is not on node {}",
+            envelope.to, envelope.group, host.settings.node
+        ));
+    }
+    let known = known_node(host, &replica, envelope.from);
+    if known.is_some_and(|node| node != *from) {
+        return refuse(format!(
+            "replica {} of {} is not on node {from}, which sent the message",
+            envelope.from, envelope.group
+        ));
+    }
+    Ok(replica)
+}
+
+/// Returns the node that hosts `replica_id`, if known. It can be unknown because a new replica
+/// has no membership yet, and a leader may be newer than this node's copy of the cluster state.
+fn known_node(host: &Host, replica: &Replica, replica_id: ReplicaId) -> Option<NodeName> {
+    replica.node_of(replica_id).or_else(|| {
+        let state = host.meta.state()?;
+        let shard = state.shard(ShardId(replica.group().0))?;
+        let found = shard.replicas().find(|(other, _)| *other == replica_id);
+        found.map(|(_, node)| node.clone())
+    })
 }
 
 fn reply(reply: Reply) -> BoxFuture<'static, Bytes> {
@@ -149,7 +148,7 @@ impl Inbound {
         match AskKind::of(&payload) {
             // Only this request addresses a replica, so its whole envelope is validated.
             Some(AskKind::Clock) => {
-                reply(match node.addressed(from, envelope, &Request::Ask(payload.clone())) {
+                reply(match addressed(node, from, envelope, &Request::Ask(payload.clone())) {
                     Ok(replica) => or_malformed(replica.respond_with_clock(&payload)),
                     Err(rejection) => Reply::Refused(rejection),
                 })
@@ -162,23 +161,29 @@ impl Inbound {
                     Reply::Told(users::answer(&meta, &payload).await.unwrap_or_default()).encode()
                 })
             }
-            Some(AskKind::ConsistencyCheck) => reply(or_malformed(node.respond_to_check(&payload))),
-            Some(AskKind::Health) => respond(node.respond_to_report(from, &payload)),
-            Some(AskKind::Links) => respond(node.respond_with_links()),
+            Some(AskKind::ConsistencyCheck) => {
+                reply(or_malformed(node.checker.respond_to_check(&payload)))
+            }
+            Some(AskKind::Health) => respond(node.health.respond_to_report(from, &payload)),
+            Some(AskKind::Links) => respond(node.health.respond_with_links()),
             Some(AskKind::LinkProbe) => respond(Bytes::new()),
-            Some(AskKind::LeaseWaiver) => reply(or_malformed(node.respond_with_waivers(&payload))),
+            Some(AskKind::LeaseWaiver) => {
+                reply(or_malformed(node.elections.respond_with_waivers(&payload)))
+            }
             Some(AskKind::FailoverPoll) => {
-                reply(or_malformed(node.respond_to_failover_poll(&payload)))
+                reply(or_malformed(node.elections.respond_to_failover_poll(&payload)))
             }
             Some(AskKind::SplitSpace) => {
-                reply(or_malformed(node.respond_with_split_space(&payload)))
+                reply(or_malformed(node.splits.respond_with_split_space(&payload)))
             }
             Some(AskKind::SplitCountdown) => {
-                reply(or_malformed(node.respond_with_countdown(&payload)))
+                reply(or_malformed(node.splits.respond_with_countdown(&payload)))
             }
-            Some(AskKind::Workload) => reply(or_malformed(node.respond_with_workload(&payload))),
+            Some(AskKind::Workload) => {
+                reply(or_malformed(node.splits.respond_with_workload(&payload)))
+            }
             Some(AskKind::SplitPrediction) => {
-                later(Box::pin(Arc::clone(node).respond_with_prediction(payload)))
+                later(Box::pin(Arc::clone(&node.splits).respond_with_prediction(payload)))
             }
             Some(AskKind::Resharding) => {
                 later(Box::pin(Arc::clone(node).respond_to_resharding(payload)))
@@ -187,16 +192,16 @@ impl Inbound {
                 later(Box::pin(witness::respond(Arc::clone(node), payload)))
             }
             Some(AskKind::RetiredLog) => {
-                later(Box::pin(Arc::clone(node).respond_with_retired_log(payload)))
+                later(Box::pin(Arc::clone(&node.retired_logs).respond_with_retired_log(payload)))
             }
             Some(AskKind::RetiredLogInventory) => {
-                reply(or_malformed(node.respond_with_log_inventory(&payload)))
+                reply(or_malformed(node.retired_logs.respond_with_log_inventory(&payload)))
             }
             Some(AskKind::TenantReport) => {
-                reply(or_malformed(node.respond_to_tenant_report(&payload)))
+                reply(or_malformed(node.tenants.respond_to_tenant_report(&payload)))
             }
             Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {
-                respond(node.respond_with_size(envelope.group))
+                respond(node.space_recovery.respond_with_size(envelope.group))
             }
             Some(AskKind::DiskFull) if payload == DISK_FULL_NOTICE => {
                 node.settings.room.note_full_peer(from);
@@ -219,7 +224,7 @@ impl Inbound {
         for question in &questions {
             reads.push(match Request::decode(question) {
                 Some((envelope, request @ Request::ReadIndex(Some(vote)))) => {
-                    let leader = self.0.addressed(from, &envelope, &request).ok();
+                    let leader = addressed(&self.0, from, &envelope, &request).ok();
                     leader.map(|leader| FollowerRead { leader, follower: envelope.from, vote })
                 }
                 Some((_, Request::Confirm(_) | Request::ReadIndex(None))) => None,
@@ -246,7 +251,7 @@ impl Receiver for Inbound {
         match request {
             Request::Ask(payload) => self.handle_ask(from, &envelope, payload),
             Request::Pulse(pulse) if envelope.cluster == self.0.settings.cluster => {
-                reply(self.0.handle_coalesced_heartbeat(from, &pulse))
+                reply(handle_coalesced_heartbeat(&self.0, from, &pulse))
             }
             Request::Together(requests) => {
                 let inbound = Self(Arc::clone(&self.0));
@@ -255,7 +260,7 @@ impl Receiver for Inbound {
                     async move { inbound.handle_batched_reads(&from, requests).await.encode() },
                 )
             }
-            request => match self.0.addressed(from, &envelope, &request) {
+            request => match addressed(&self.0, from, &envelope, &request) {
                 Err(rejection) => reply(Reply::Refused(rejection)),
                 Ok(replica) => {
                     let route =
@@ -271,8 +276,7 @@ impl Receiver for Inbound {
         let Some((envelope, request @ Request::Snapshot(_))) = Request::decode(header) else {
             return Err(malformed().encode());
         };
-        self.0
-            .addressed(from, &envelope, &request)
+        addressed(&self.0, from, &envelope, &request)
             .map_err(|refusal| Reply::Refused(refusal).encode())?;
         Ok(self.0.inbox.join(format!("{}-{}", envelope.group.0, envelope.from)))
     }
@@ -304,7 +308,7 @@ impl Receiver for Inbound {
         let installed = self.0.runtime.spawn(async move {
             let reply = match Request::decode(&header) {
                 Some((envelope, request @ Request::Snapshot(vote))) => {
-                    match node.addressed(&from, &envelope, &request) {
+                    match addressed(&node, &from, &envelope, &request) {
                         Ok(replica) => replica.install_snapshot(vote, &directory).await,
                         Err(refusal) => Reply::Refused(refusal),
                     }

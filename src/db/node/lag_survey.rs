@@ -118,7 +118,7 @@ async fn applied_index(node: &Node, group: GroupId, id: ReplicaId, host: &NodeNa
     }
 
     // Half of the allowance, because the survey may wait for two requests in sequence.
-    let limit = RESPONSE_TIMEOUT + node.round_trip_allowance(host) / 2;
+    let limit = RESPONSE_TIMEOUT + node.health.round_trip_allowance(host) / 2;
     let envelope = Envelope { to: id, ..Envelope::of_caller(node.cluster(), group) };
     timeout(limit, request_applied_index(&node.settings, &envelope, host)).await.ok()?
 }

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::Node;
+use super::Host;
 use super::leader_transfer::transfer;
+use crate::node::health::HealthMonitor;
 use crate::raft::Replica;
 use crate::raft::types::{GroupId, NodeName, next_heartbeat, spawn};
 
@@ -59,7 +60,17 @@ struct MisplacedLeader {
     applied_index: u64,
 }
 
-impl Node {
+/// Transfers this node's leaderships to the nodes that should have them.
+pub(super) struct LeaderBalancer {
+    pub(super) host: Arc<Host>,
+    pub(super) health: Arc<HealthMonitor>,
+}
+
+impl LeaderBalancer {
+    pub(super) fn new(host: &Arc<Host>, health: &Arc<HealthMonitor>) -> Arc<Self> {
+        Arc::new(Self { host: Arc::clone(host), health: Arc::clone(health) })
+    }
+
     /// Transfers all leaderships away while this node is not fit to lead.
     pub(super) async fn evacuate_leaders(self: Arc<Self>) {
         let mut transfers = BTreeMap::<GroupId, JoinHandle<()>>::new();
@@ -67,15 +78,15 @@ impl Node {
         loop {
             next_heartbeat(POLL_INTERVAL).await;
             transfers.retain(|_, transfer| !transfer.is_finished());
-            let Some(state) = self.meta.state() else { continue };
-            let own = self.fitness(&state, self.name());
+            let Some(state) = self.host.meta.state() else { continue };
+            let own = self.fitness(&state, self.host.name());
             unfit_polls = if own == Fitness::Fit { 0 } else { unfit_polls.saturating_add(1) };
             // Wait for one exchange of reports, in case the other disks have just filled too.
-            if unfit_polls < 2 && self.degradation().is_none() {
+            if unfit_polls < 2 && self.health.degradation().is_none() {
                 continue;
             }
 
-            for (group, replica) in self.replicas.load().iter() {
+            for (group, replica) in self.host.replicas.load().iter() {
                 if !replica.is_leader() || transfers.contains_key(group) {
                     continue;
                 }
@@ -86,10 +97,10 @@ impl Node {
 
                 // Each transfer has its own task, because a hung disk may block some of them.
                 let replica = Arc::clone(replica);
-                let node = Arc::clone(&self);
+                let balancer = Arc::clone(&self);
                 let task = spawn(async move {
-                    let evacuation = node.evacuate(&replica, &candidates);
-                    node.stopping.run_until_cancelled(evacuation).await;
+                    let evacuation = balancer.evacuate(&replica, &candidates);
+                    balancer.host.stopping.run_until_cancelled(evacuation).await;
                 });
                 transfers.insert(*group, task);
             }
@@ -103,14 +114,14 @@ impl Node {
         let orderly = async {
             if !self.drain_and_transfer(replica, &successor, candidates, DRAIN_TIMEOUT).await {
                 // Let the group serve for a while before its writes are paused again.
-                sleep(self.settings.election_timeout * 2).await;
+                sleep(self.host.settings.election_timeout * 2).await;
             }
         };
         // A stalled or full node may never complete the writes that it has in flight.
         let can_drain =
-            |state: Arc<ClusterState>| self.fitness(&state, self.name()) < Fitness::Stalled;
+            |state: Arc<ClusterState>| self.fitness(&state, self.host.name()) < Fitness::Stalled;
         let stalls = async {
-            while self.meta.state().is_some_and(can_drain) {
+            while self.host.meta.state().is_some_and(can_drain) {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -127,10 +138,10 @@ impl Node {
         let mut misplaced = BTreeMap::<GroupId, MisplacedLeader>::new();
         loop {
             next_heartbeat(POLL_INTERVAL * 3).await;
-            let Some(state) = self.meta.state() else { continue };
+            let Some(state) = self.host.meta.state() else { continue };
 
-            misplaced.retain(|group, _| self.replica(*group).is_some());
-            for replica in self.replicas.load_full().values() {
+            misplaced.retain(|group, _| self.host.replica(*group).is_some());
+            for replica in self.host.replicas.load_full().values() {
                 let group = replica.group();
                 let successors = self.preferred_successors(&state, replica);
                 if successors.is_empty() {
@@ -155,7 +166,7 @@ impl Node {
 
                 for successor in &successors {
                     if self.fitness(&state, successor) == Fitness::Fit
-                        && self.has_stable_link(successor)
+                        && self.health.has_stable_link(successor)
                         && replica.applied_index_on(successor).await >= Some(applied_earlier)
                     {
                         self.transfer_if_prompt(replica, successor).await;
@@ -171,11 +182,11 @@ impl Node {
     /// and then the voters in better leader zones. Empty unless `replica` leads.
     fn preferred_successors(&self, state: &ClusterState, replica: &Replica) -> Vec<NodeName> {
         let preferred = state.preferred_leader(ShardId(replica.group().0));
-        if !replica.is_leader() || preferred == Some(self.name()) {
+        if !replica.is_leader() || preferred == Some(self.host.name()) {
             return Vec::new();
         }
 
-        let own_rank = state.zone_rank(self.name());
+        let own_rank = state.zone_rank(self.host.name());
         let is_better =
             |node: &NodeName| state.zone_rank(node) < own_rank && Some(node) != preferred;
         let mut better: Vec<_> = replica.voter_nodes().into_iter().filter(is_better).collect();
@@ -185,12 +196,14 @@ impl Node {
 
     pub(super) fn fitness(&self, state: &ClusterState, node: &NodeName) -> Fitness {
         let if_healthy = if state.is_cordoned(node) { Fitness::Cordoned } else { Fitness::Fit };
-        let Some(own) = self.health.own() else { return if_healthy };
-        let Some(health) = self.health_of(node) else { return Fitness::Unable };
-        let Some(network) = self.connectivity_of(node) else { return Fitness::Unable };
+        let Some(own) = self.health.health_table.own() else { return if_healthy };
+        let Some(health) = self.health.health_of(node) else { return Fitness::Unable };
+        let Some(network) = self.health.connectivity_of(node) else { return Fitness::Unable };
 
         // A report shows a full disk for a moment longer, which is no reason to evacuate.
-        if health.sample.is_disk_full && (node != self.name() || self.settings.room.is_full()) {
+        if health.sample.is_disk_full
+            && (node != self.host.name() || self.host.settings.room.is_full())
+        {
             return Fitness::Unable;
         }
 

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::Node;
 use crate::injected_bugs::{self, Bug};
+use crate::node::leader_placement::LeaderBalancer;
 use crate::raft::Replica;
 use crate::raft::types::NodeName;
 
 /// Interval between two checks of the successor's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Node {
+impl LeaderBalancer {
     /// Transfers leadership to `successor`, unless that would pause the group's writes for long.
     pub(super) async fn transfer_if_prompt(&self, replica: &Replica, successor: &NodeName) {
         if injected_bugs::is(Bug::UndrainedTransfer) {
@@ -25,7 +25,7 @@ impl Node {
         }
 
         // Time the current backlog first, while writes continue.
-        let limit = self.settings.election_timeout;
+        let limit = self.host.settings.election_timeout;
         let last_index = replica.last_index();
         if holds_within(limit, || replica.has_replicated(successor, last_index)).await {
             self.drain_and_transfer(replica, successor, &[], limit * 2).await;
@@ -42,7 +42,7 @@ impl Node {
         alternatives: &[NodeName],
         limit: Duration,
     ) -> bool {
-        let route = self.route(replica.group()).expect("every local replica has a route");
+        let route = self.host.route(replica.group()).expect("every local replica has a route");
         let _paused = tokio::select! {
             biased;
             paused = route.pause() => paused,
@@ -51,7 +51,7 @@ impl Node {
         };
 
         let has_log = |node: &&NodeName| replica.has_replicated(node, replica.last_index());
-        holds_within(self.settings.election_timeout, || has_log(&successor)).await;
+        holds_within(self.host.settings.election_timeout, || has_log(&successor)).await;
         let Some(successor) = std::iter::once(successor).chain(alternatives).find(has_log) else {
             return false;
         };

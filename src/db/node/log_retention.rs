@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::Node;
+use super::Host;
 use crate::raft::{DiskPressure, Replica};
 
 /// The soft limit is the hard limit divided by this number.
@@ -39,79 +39,77 @@ struct Cutoffs {
     soft: u32,
 }
 
-impl Node {
-    /// Takes snapshots and purges the logs, as the module documentation describes.
-    pub(super) async fn compact_logs(self: Arc<Self>) {
-        let mut trimmed_at = Instant::now();
-        let mut marked_at = Instant::now();
-        // The segments that were active when the previous and the current grace period began.
-        let mut aged = 0;
-        let mut marked = self.log.active_segment();
-        let mut released = 0;
+/// Takes snapshots and purges the logs, as the module documentation describes.
+pub(super) async fn compact_logs(host: Arc<Host>) {
+    let mut trimmed_at = Instant::now();
+    let mut marked_at = Instant::now();
+    // The segments that were active when the previous and the current grace period began.
+    let mut aged = 0;
+    let mut marked = host.log.active_segment();
+    let mut released = 0;
 
-        loop {
-            if marked_at.elapsed() >= GRACE_PERIOD {
-                aged = marked;
-                marked = self.log.active_segment();
-                marked_at = Instant::now();
-            }
+    loop {
+        if marked_at.elapsed() >= GRACE_PERIOD {
+            aged = marked;
+            marked = host.log.active_segment();
+            marked_at = Instant::now();
+        }
 
-            let pressure = self.settings.room.pressure();
-            let is_low = pressure >= DiskPressure::Low || self.settings.room.copy_lacked_space();
-            let soft = self.log.cutoff(self.limits.log_bytes / SOFT_LIMIT_DIVISOR);
-            let cutoffs = Cutoffs {
-                hard: self.log.cutoff(self.limits.log_bytes),
-                soft: if is_low { soft } else { soft.min(aged) },
-            };
-            let cutoff = cutoffs.hard.max(cutoffs.soft);
-            if cutoff > released && self.log.release_before(cutoff) {
-                released = cutoff;
-            }
+        let pressure = host.settings.room.pressure();
+        let is_low = pressure >= DiskPressure::Low || host.settings.room.copy_lacked_space();
+        let soft = host.log.cutoff(host.limits.log_bytes / SOFT_LIMIT_DIVISOR);
+        let cutoffs = Cutoffs {
+            hard: host.log.cutoff(host.limits.log_bytes),
+            soft: if is_low { soft } else { soft.min(aged) },
+        };
+        let cutoff = cutoffs.hard.max(cutoffs.soft);
+        if cutoff > released && host.log.release_before(cutoff) {
+            released = cutoff;
+        }
 
-            self.compact_logs_once(cutoffs).await;
-            sleep(pressure.poll_interval()).await;
+        compact_logs_once(&host, cutoffs).await;
+        sleep(pressure.poll_interval()).await;
 
-            if trimmed_at.elapsed() >= TRIM_INTERVAL {
-                trimmed_at = Instant::now();
-                self.log.trim();
-            }
+        if trimmed_at.elapsed() >= TRIM_INTERVAL {
+            trimmed_at = Instant::now();
+            host.log.trim();
+        }
+    }
+}
+
+async fn compact_logs_once(host: &Host, cutoffs: Cutoffs) {
+    let replicas = host.replicas.load_full();
+    let mut grown = Vec::new();
+    let mut pinning = Vec::new();
+    for replica in replicas.values() {
+        let excess = last_excess_entry(host, replica, cutoffs);
+        replica.purge_at_least(excess, host.settings.log_keep).await;
+
+        let needs_snapshot = excess > 0 && {
+            let status = replica.status();
+            status.snapshot_index < excess.min(status.applied_index)
+        };
+        if needs_snapshot {
+            pinning.push(replica);
+        } else if replica.state().unflushed().bytes >= host.limits.snapshot_bytes {
+            grown.push(replica);
         }
     }
 
-    async fn compact_logs_once(&self, cutoffs: Cutoffs) {
-        let replicas = self.replicas.load_full();
-        let mut grown = Vec::new();
-        let mut pinning = Vec::new();
-        for replica in replicas.values() {
-            let excess = self.last_excess_entry(replica, cutoffs);
-            replica.purge_at_least(excess, self.settings.log_keep).await;
-
-            let needs_snapshot = excess > 0 && {
-                let status = replica.status();
-                status.snapshot_index < excess.min(status.applied_index)
-            };
-            if needs_snapshot {
-                pinning.push(replica);
-            } else if replica.state().unflushed().bytes >= self.limits.snapshot_bytes {
-                grown.push(replica);
-            }
-        }
-
-        // Oldest first, because a segment can be deleted only after all earlier segments.
-        pinning.sort_by_cached_key(|replica| self.log.oldest_segment(replica.group()));
-        pinning.truncate(PINNING_SNAPSHOTS_MAX);
-        grown.truncate(GROWN_SNAPSHOTS_MAX);
-        for replica in pinning.into_iter().chain(grown) {
-            replica.snapshot().await;
-        }
+    // Oldest first, because a segment can be deleted only after all earlier segments.
+    pinning.sort_by_cached_key(|replica| host.log.oldest_segment(replica.group()));
+    pinning.truncate(PINNING_SNAPSHOTS_MAX);
+    grown.truncate(GROWN_SNAPSHOTS_MAX);
+    for replica in pinning.into_iter().chain(grown) {
+        replica.snapshot().await;
     }
+}
 
-    /// Returns the index up to which the size limits require `replica` to purge, or 0 if they do
-    /// not affect the replica.
-    fn last_excess_entry(&self, replica: &Replica, cutoffs: Cutoffs) -> u64 {
-        // Entry 0 is purged together with entry 1.
-        let last_before = |cutoff| Some(self.log.last_before(replica.group(), cutoff)?.max(1));
-        let soft = last_before(cutoffs.soft).map(|index| index.min(replica.replicated_index()));
-        soft.max(last_before(cutoffs.hard)).unwrap_or(0)
-    }
+/// Returns the index up to which the size limits require `replica` to purge, or 0 if they do
+/// not affect the replica.
+fn last_excess_entry(host: &Host, replica: &Replica, cutoffs: Cutoffs) -> u64 {
+    // Entry 0 is purged together with entry 1.
+    let last_before = |cutoff| Some(host.log.last_before(replica.group(), cutoff)?.max(1));
+    let soft = last_before(cutoffs.soft).map(|index| index.min(replica.replicated_index()));
+    soft.max(last_before(cutoffs.hard)).unwrap_or(0)
 }

@@ -6,29 +6,29 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::Node;
+use super::Host;
 
 /// Runs until the node stops.
-pub(super) async fn exchange_sizes(node: Arc<Node>) {
-    let memory = &node.settings.budget.entries;
+pub(super) async fn exchange_sizes(host: Arc<Host>) {
+    let memory = &host.settings.budget.entries;
     let own = memory.scarce_bytes();
 
     loop {
-        let version = node.meta.version();
-        let state = node.meta.state();
+        let version = host.meta.version();
+        let state = host.meta.state();
         memory.set_smallest(state.as_ref().and_then(|state| state.smallest_memory()));
 
-        if state.is_some_and(|state| state.lacks_memory_record(node.name(), own)) {
-            let published = node.meta.change(|state| {
-                state.record_memory(node.name(), own);
+        if state.is_some_and(|state| state.lacks_memory_record(host.name(), own)) {
+            let published = host.meta.change(|state| {
+                state.record_memory(host.name(), own);
                 Ok(())
             });
             if let Err(error) = published.await {
                 tracing::debug!(%error, "cannot publish the node's memory yet");
-                sleep(node.settings.election_timeout).await;
+                sleep(host.settings.election_timeout).await;
                 continue;
             }
         }
-        node.meta.changed(version).await;
+        host.meta.changed(version).await;
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! | Topic | Module |
 //! |---|---|
-//! | startup, shutdown, access to replicas | this file |
+//! | startup, shutdown | this file |
+//! | the state that all components share | `host` |
 //! | failing requests without a quorum during a shutdown | `shutdown` |
 //! | routing commands and reads to a replica | `route/` |
 //! | creating and erasing replicas | `replicas`, `replica_table` |
@@ -55,6 +56,7 @@ mod disk_pressure;
 pub mod events;
 mod failover;
 pub(crate) mod health;
+mod host;
 mod inbound;
 pub mod lag_survey;
 mod leader_placement;
@@ -84,66 +86,70 @@ pub mod testing;
 pub(crate) mod users;
 mod write_barrier;
 
-use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use futures::future::{BoxFuture, join_all};
 use kvstore_core::access::{Access, Document};
-use kvstore_core::cluster::{ClusterState, HistoryCatalog, KeyGroups, Replicas, VersionGate};
+use kvstore_core::cluster::{ClusterState, Replicas};
 use kvstore_core::error::{Error, Reason, Result};
-use kvstore_core::types::ShardId;
 use kvstore_net::peers::transport::RequestHandler;
 use kvstore_storage::engine::{self, Environment};
 use kvstore_storage::util::fs::FileSystem;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
 
 use self::activity::ClientActivity;
-use self::check::Checks;
-use self::controller::PublishedCountdown;
+use self::check::runs::Checker;
+use self::cluster_time::ClusterClock;
 use self::controller::resharding::Resharder;
 pub use self::controller::resharding::progress::{ReshardingPhase, ReshardingProgress};
 pub use self::controller::resharding::space::DiskNeed;
-use self::controller::shard_count::Workload;
+use self::controller::shard_count::SplitPlanner;
 pub use self::controller::shard_count::{AdaptivePolicy, CpuMeter, Recommendation};
 pub use self::controller::split_prediction::SplitPrediction;
 pub use self::controller::{Countdown, SplitPolicy};
-use self::corruption::CorruptReplicas;
+use self::corruption::Corruption;
+use self::corruption::repair::Repairer;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta, quarantined_paths};
 use self::events::EventQueue;
-use self::failover::Failover;
-use self::health::LinkMonitor;
+use self::events::replication::EventLog;
+use self::failover::EarlyElections;
+use self::health::HealthMonitor;
+pub use self::host::Host;
 pub use self::inbound::{Inbound, PeerHandlers};
+use self::leader_placement::LeaderBalancer;
 pub use self::meta::{KeyHistoryUse, Meta};
 pub(crate) use self::pause_budget::PauseBudget;
 pub use self::quotas::TenantCounts;
-use self::quotas::Watchlist;
+use self::quotas::TenantWatch;
 pub use self::recovery::{Recovery, SurvivingNode};
 use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
-use self::replicas::Bootstrap;
+use self::replicas::{Bootstrap, ReplicaManager};
 use self::retired_logs::RetiredLogs;
 pub(crate) use self::route::PerGeneration;
 use self::route::RouteTable;
 pub use self::route::ShardRoute;
-use self::saved_clocks::SavedClocks;
+use self::saved_clocks::ShardClocks;
 pub use self::saved_clocks::{Downtime, FILE as CLOCKS, count_age_as_downtime};
 pub use self::shared_barrier::{Admission, PAUSE_MAX, pause_writes};
+use self::shutdown::Quorums;
+use self::space_recovery::SpaceRecovery;
 pub use self::takeover::{is_empty, take_over};
+use self::users::Users;
 pub use self::write_barrier::{WriteBarrier, hold};
 use crate::raft::blocking::blocking;
 use crate::raft::health::HealthTable;
 use crate::raft::log::LogStore;
-use crate::raft::replica::{Replica, Settings, Status};
+use crate::raft::replica::{Replica, Settings};
 pub use crate::raft::state::is_engine_of;
-use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
+use crate::raft::types::{GroupId, ReplicaId, spawn};
 
 /// The size thresholds for log compaction.
 #[derive(Debug, Clone, Copy)]
@@ -205,59 +211,38 @@ pub struct NodeOptions {
     pub stopping: CancellationToken,
 }
 
-type ReplicaMap = BTreeMap<GroupId, Arc<Replica>>;
-
-/// A running node, which owns the local replicas and the routes to all groups.
+/// A running node: its [`Host`], and the components that work on it.
+///
+/// Each component holds the host and the components above it in this list that it needs, so there is
+/// no reference cycle. Only the controller and [`Inbound`] take the whole node.
 pub struct Node {
-    settings: Settings,
-    routes: Arc<RouteTable>,
+    host: Arc<Host>,
+    pub clock: Arc<ClusterClock>,
+    pub event_log: Arc<EventLog>,
+    pub users: Arc<Users>,
+    pub quorums: Arc<Quorums>,
+    pub health: Arc<HealthMonitor>,
+    pub tenants: Arc<TenantWatch>,
+    leaders: Arc<LeaderBalancer>,
+    pub elections: Arc<EarlyElections>,
+    resharder: Arc<Resharder>,
+    pub splits: Arc<SplitPlanner>,
+    pub retired_logs: Arc<RetiredLogs>,
+    pub corruption: Arc<Corruption>,
+    pub checker: Arc<Checker>,
+    repairer: Arc<Repairer>,
+    space_recovery: Arc<SpaceRecovery>,
+    pub shard_clocks: Arc<ShardClocks>,
+    replica_manager: Arc<ReplicaManager>,
+    pub activity: ClientActivity,
     peer_handlers: OnceLock<PeerHandlers>,
-    activity: ClientActivity,
-    meta: Arc<Meta>,
-    log: Arc<LogStore>,
-    environment: Arc<dyn Environment>,
-    limits: LogLimits,
-    inbox: PathBuf,
-    stopping: CancellationToken,
-    /// The runtime for long tasks, which would otherwise block the handling of a connection.
-    runtime: Handle,
-    /// All replicas of this node, including the meta group's. Only the reconciliation task
-    /// (`replicas.rs`) changes the map.
-    replicas: ArcSwap<ReplicaMap>,
-    table: Mutex<ReplicaTable>,
-    corrupt_replicas: Mutex<CorruptReplicas>,
-    checks: Checks,
-    health: Arc<HealthTable>,
-    links: Mutex<LinkMonitor>,
-    failover: Failover,
-    resharder: Resharder,
-    retired_logs: RetiredLogs,
-    split_policy: OnceLock<SplitPolicy>,
-    workload: Workload,
-    /// The countdown of the automatic split, while this node leads the meta group.
-    split_countdown: Mutex<Option<PublishedCountdown>>,
-    /// The tenants that may be near a quota, while this node leads the meta group.
-    watchlist: Mutex<Watchlist>,
-    /// Allows one prediction of the shard sizes at a time.
-    split_predictions: Arc<Semaphore>,
-    /// The shard clocks as they were last written to disk.
-    saved_clocks: Mutex<SavedClocks>,
-    downtime: Downtime,
-    /// How far the median of all nodes' wall clocks is ahead of this node's.
-    clock_correction_ms: AtomicI64,
-    /// The data directory.
-    directory: PathBuf,
-    /// True if the node was standalone in the last reconciliation round.
-    is_standalone: AtomicBool,
-    /// True once the data directory records etcd mode, so that the next start also knows the mode
-    /// before it opens a replica.
-    has_entered_etcd_mode: AtomicBool,
-    bootstrap: Option<Bootstrap>,
 }
 
-impl VersionGate for Node {
-    fn active_version(&self) -> Option<u32> {
-        self.meta.state()?.active_version()
+impl Deref for Node {
+    type Target = Host;
+
+    fn deref(&self) -> &Host {
+        &self.host
     }
 }
 
@@ -269,164 +254,6 @@ impl Node {
     /// Engine and log errors; CORRUPTION if an engine and the log are inconsistent.
     pub async fn start(options: NodeOptions) -> Result<Arc<Self>> {
         Self::start_with(Downtime::Counted, false, options).await
-    }
-
-    /// Returns true if the data directory has a usable replica of the meta group, which means that
-    /// the node is already a member.
-    pub fn holds_meta(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<bool> {
-        let table = ReplicaTable::open(Arc::clone(fs), directory.to_owned()).map_err(damaged)?;
-        Ok(table.replica(GroupId::META).is_some() && !table.is_lost(GroupId::META))
-    }
-
-    /// Starts the node's background tasks.
-    pub fn start_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
-        let stopping = self.stopping.clone();
-        let run = |work: BoxFuture<'static, ()>| {
-            let stopping = stopping.clone();
-            spawn(async move {
-                let _ = stopping.run_until_cancelled(work).await;
-            })
-        };
-
-        vec![
-            run(Box::pin(Arc::clone(&self.meta).follow(self.settings.election_timeout))),
-            run(Box::pin(Arc::clone(self).keep_users_confirmed())),
-            run(Box::pin(Arc::clone(self).reconcile_replicas())),
-            run(Box::pin(Arc::clone(self).compact_logs())),
-            run(Box::pin(memory::exchange_sizes(Arc::clone(self)))),
-            run(Box::pin(Arc::clone(self).relieve_disk_pressure())),
-            run(Box::pin(Arc::clone(self).recover_blocked_replicas())),
-            run(Box::pin(Arc::clone(self).keep_clocks_saved())),
-            run(Box::pin(Arc::clone(self).monitor_health())),
-            run(Box::pin(Arc::clone(self).monitor_throughput())),
-            run(Box::pin(Arc::clone(self).evacuate_leaders())),
-            run(Box::pin(Arc::clone(self).balance_leaders())),
-            run(Box::pin(Arc::clone(self).maintain_connections())),
-            run(Box::pin(Arc::clone(self).send_coalesced_heartbeats())),
-            run(Box::pin(controller::move_replicas(Arc::clone(self)))),
-            run(Box::pin(controller::reconcile_cluster(Arc::clone(self)))),
-            run(Box::pin(Arc::clone(self).repair_corrupt_replicas())),
-            run(Box::pin(controller::split(Arc::clone(self)))),
-            run(Box::pin(Arc::clone(self).run_check_jobs())),
-            run(Box::pin(Arc::clone(self).record_elections())),
-            run(Box::pin(Arc::clone(self).replicate_events())),
-            run(Box::pin(Arc::clone(self).collect_lease_waivers())),
-            run(Box::pin(Arc::clone(self).react_to_crash_hints())),
-            run(Box::pin(Arc::clone(self).react_to_silence())),
-            run(Box::pin(Arc::clone(self).measure_workload())),
-            run(Box::pin(Arc::clone(self).maintain_retired_logs())),
-            run(Box::pin(Arc::clone(self).scrub_suspected_replicas())),
-        ]
-    }
-
-    /// The name of this node.
-    pub const fn name(&self) -> &NodeName {
-        &self.settings.node
-    }
-
-    /// Spawns a long task on the node's runtime, where it does not block connections.
-    pub fn spawn<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> JoinHandle<T> {
-        self.runtime.spawn(futures::FutureExt::boxed(work))
-    }
-
-    /// The id of this node's cluster.
-    pub const fn cluster(&self) -> Uuid {
-        self.settings.cluster
-    }
-
-    /// The handle for reading and updating the cluster state.
-    pub const fn meta(&self) -> &Arc<Meta> {
-        &self.meta
-    }
-
-    fn has_entered_etcd_mode(&self) -> bool {
-        self.has_entered_etcd_mode.load(Ordering::Acquire)
-    }
-
-    /// The replica of a group, if this node has one.
-    pub fn replica(&self, id: GroupId) -> Option<Arc<Replica>> {
-        self.replicas.load().get(&id).cloned()
-    }
-
-    /// This node's shard replicas, in order. Excludes the meta group.
-    pub fn replicas(&self) -> Vec<Arc<Replica>> {
-        let replicas = self.replicas.load();
-        replicas.values().filter(|replica| replica.group() != GroupId::META).cloned().collect()
-    }
-
-    /// Installs one handler for all peer protocols of higher layers. Must be called only once.
-    pub fn answer_with(&self, answers: Arc<dyn RequestHandler>) {
-        self.set_peer_handlers(PeerHandlers {
-            read: Arc::clone(&answers),
-            backup: Arc::clone(&answers),
-            observe: Arc::clone(&answers),
-            inspect: answers,
-        });
-    }
-
-    /// The route to a group.
-    pub fn route(&self, id: GroupId) -> Option<&Arc<ShardRoute>> {
-        match id {
-            GroupId::META => Some(self.meta.route()),
-            GroupId(number) => self.routes.get(ShardId(number)),
-        }
-    }
-
-    /// The routes of [`NodeOptions::routes`], whether this node has a replica or not. [`Self::route`]
-    /// also finds the shards that a later resharding has created.
-    pub fn routes(&self) -> &[Arc<ShardRoute>] {
-        self.routes.generation_0()
-    }
-
-    /// The status of each replica of a shard, in order.
-    pub fn status(&self) -> Vec<Status> {
-        self.replicas().iter().map(|replica| replica.status()).collect()
-    }
-
-    /// Returns why a replica or the log has failed, if the node needs a restart to recover.
-    pub fn failure(&self) -> Option<String> {
-        let replicas = self.replicas.load();
-        let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
-            // A restart may get past a read error, which can be temporary.
-            None | Some(engine::Error::Io { .. }) => replica.failure(),
-            // Request a restart, because at startup the node replaces a corrupt replica of the meta
-            // group with a new replica from its peers. A replica that still votes first waits for an
-            // intact source (`corruption/repair.rs`).
-            Some(damage) if replica.group() == GroupId::META && !replica.is_alone() => {
-                replica.failure().map(|_| damage.to_string())
-            }
-            // Do not ask for a restart, because it would hit the same corruption again.
-            Some(_) => None,
-        };
-
-        // Skip quiesced replicas, because they do no work that could fail.
-        let failed = || replicas.values().filter(|it| !it.is_asleep()).find_map(why);
-        self.log.failure().or_else(failed).or_else(|| self.meta_restart_reason())
-    }
-
-    /// Transfers leadership of all groups that this node leads to other nodes, concurrently.
-    pub async fn hand_over(&self) {
-        let replicas = self.replicas.load_full();
-        join_all(replicas.values().map(|replica| replica.step_down())).await;
-    }
-
-    /// Stops all replicas.
-    pub async fn stop(&self) {
-        self.routes.stop();
-        let mut routes = self.routes.all();
-        routes.push(self.meta.route());
-        join_all(routes.into_iter().map(|route| route.close())).await;
-
-        let replicas = self.replicas.load_full();
-        join_all(replicas.values().map(|replica| replica.stop())).await;
-    }
-
-    /// The settings that all groups share.
-    pub fn settings(&self) -> &Settings {
-        &self.settings
     }
 
     /// As [`Node::start`], with a choice of whether downtime counts toward TTLs.
@@ -461,48 +288,27 @@ impl Node {
                 RouteTable::start(routes, held, &meta_route, &settings, Arc::clone(&health));
             let routes = Arc::new(routes);
 
-            let node = Arc::new(Self {
-                meta: Arc::new(Meta::new(
-                    meta_route,
-                    Arc::clone(&routes),
-                    options.access,
-                    patience,
-                    EventQueue::new(settings.node.clone(), Arc::clone(&settings.clock)),
-                )),
-                saved_clocks: Mutex::new(SavedClocks::load(&settings, &directory)),
-                downtime,
-                clock_correction_ms: AtomicI64::new(0),
+            let events = EventQueue::new(settings.node.clone(), Arc::clone(&settings.clock));
+            let meta = Meta::new(meta_route, Arc::clone(&routes), options.access, patience, events);
+            let host = Arc::new(Host {
                 settings,
+                meta: Arc::new(meta),
                 routes,
-                peer_handlers: OnceLock::new(),
-                activity: ClientActivity::default(),
+                replicas: ArcSwap::default(),
+                table: Mutex::new(table),
                 log,
-                retired_logs: RetiredLogs::new(Arc::clone(&environment)),
                 environment,
                 limits,
+                directory,
                 inbox: options.inbox,
                 stopping: options.stopping,
                 runtime: Handle::current(),
-                replicas: ArcSwap::default(),
-                table: Mutex::new(table),
-                corrupt_replicas: Mutex::default(),
-                checks: Checks::default(),
-                health,
-                links: Mutex::default(),
-                failover: Failover::new(),
-                resharder: Resharder::default(),
-                split_policy: OnceLock::new(),
-                workload: Workload::default(),
-                split_countdown: Mutex::default(),
-                watchlist: Mutex::default(),
-                split_predictions: Arc::new(Semaphore::new(1)),
-                directory,
                 is_standalone: AtomicBool::new(options.is_alone),
                 has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
-                bootstrap: founding,
             });
+            let node = Arc::new(Self::assemble(host, &health, downtime, founding));
 
-            node.open_held(meta_replica).await?;
+            node.replica_manager.open_held(meta_replica).await?;
             blocking(|| node.retired_logs.open())?;
             for route in node.routes() {
                 route.owner.get_or_init(|| Arc::downgrade(&node));
@@ -511,48 +317,144 @@ impl Node {
         })
     }
 
-    /// The queue in which this node records events.
-    pub fn events(&self) -> &Arc<EventQueue> {
-        &self.meta.events
+    /// Creates the components, from the lowest to the highest.
+    fn assemble(
+        host: Arc<Host>,
+        health_table: &Arc<HealthTable>,
+        downtime: Downtime,
+        bootstrap: Option<Bootstrap>,
+    ) -> Self {
+        let health = HealthMonitor::new(&host, health_table);
+        let leaders = LeaderBalancer::new(&host, &health);
+        let resharder = Arc::default();
+        let retired_logs = RetiredLogs::new(&host);
+
+        let checks = Arc::default();
+        let corruption = Corruption::new(&host, &checks);
+        let checker = Checker::new(&host, &corruption, &checks, &resharder);
+
+        let shard_clocks = ShardClocks::new(&host, downtime);
+        let replica_manager =
+            ReplicaManager::new(&host, &corruption, &shard_clocks, &retired_logs, bootstrap);
+
+        Self {
+            clock: ClusterClock::new(&host),
+            event_log: EventLog::new(&host),
+            users: Users::new(&host),
+            quorums: Quorums::new(&host),
+            tenants: TenantWatch::new(&host, &health),
+            elections: EarlyElections::new(&host, &health, &leaders),
+            splits: SplitPlanner::new(&host, &health),
+            repairer: Repairer::new(&host, &corruption, &checker),
+            space_recovery: SpaceRecovery::new(&host, &checker),
+            activity: ClientActivity::default(),
+            peer_handlers: OnceLock::new(),
+            host,
+            health,
+            leaders,
+            resharder,
+            retired_logs,
+            corruption,
+            checker,
+            shard_clocks,
+            replica_manager,
+        }
     }
 
-    /// Returns the newest catalog of history policies that a replica on this node has applied.
-    pub fn newest_history_catalog(&self) -> Option<Arc<HistoryCatalog>> {
+    /// Returns true if the data directory has a usable replica of the meta group, which means that
+    /// the node is already a member.
+    pub fn holds_meta(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<bool> {
+        let table = ReplicaTable::open(Arc::clone(fs), directory.to_owned()).map_err(damaged)?;
+        Ok(table.replica(GroupId::META).is_some() && !table.is_lost(GroupId::META))
+    }
+
+    /// Starts the node's background tasks.
+    pub fn start_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
+        let stopping = self.stopping.clone();
+        let run = |work: BoxFuture<'static, ()>| {
+            let stopping = stopping.clone();
+            spawn(async move {
+                let _ = stopping.run_until_cancelled(work).await;
+            })
+        };
+
+        vec![
+            run(Box::pin(Arc::clone(&self.meta).follow(self.settings.election_timeout))),
+            run(Box::pin(Arc::clone(&self.users).keep_users_confirmed())),
+            run(Box::pin(Arc::clone(&self.replica_manager).reconcile_replicas())),
+            run(Box::pin(log_retention::compact_logs(Arc::clone(&self.host)))),
+            run(Box::pin(memory::exchange_sizes(Arc::clone(&self.host)))),
+            run(Box::pin(disk_pressure::relieve_disk_pressure(Arc::clone(&self.host)))),
+            run(Box::pin(Arc::clone(&self.space_recovery).recover_blocked_replicas())),
+            run(Box::pin(Arc::clone(&self.shard_clocks).keep_clocks_saved())),
+            run(Box::pin(Arc::clone(&self.health).monitor_health())),
+            run(Box::pin(Arc::clone(&self.health).monitor_throughput())),
+            run(Box::pin(Arc::clone(&self.leaders).evacuate_leaders())),
+            run(Box::pin(Arc::clone(&self.leaders).balance_leaders())),
+            run(Box::pin(maintenance::maintain_connections(Arc::clone(&self.host)))),
+            run(Box::pin(coalesced_heartbeats::send_coalesced_heartbeats(Arc::clone(&self.host)))),
+            run(Box::pin(controller::move_replicas(Arc::clone(self)))),
+            run(Box::pin(controller::reconcile_cluster(Arc::clone(self)))),
+            run(Box::pin(Arc::clone(&self.repairer).repair_corrupt_replicas())),
+            run(Box::pin(controller::split(Arc::clone(self)))),
+            run(Box::pin(Arc::clone(&self.checker).run_check_jobs())),
+            run(Box::pin(events::elections::record_elections(Arc::clone(&self.host)))),
+            run(Box::pin(Arc::clone(&self.event_log).replicate_events())),
+            run(Box::pin(Arc::clone(&self.elections).collect_lease_waivers())),
+            run(Box::pin(Arc::clone(&self.elections).react_to_crash_hints())),
+            run(Box::pin(Arc::clone(&self.elections).react_to_silence())),
+            run(Box::pin(Arc::clone(&self.splits).measure_workload())),
+            run(Box::pin(Arc::clone(&self.retired_logs).maintain_retired_logs())),
+            run(Box::pin(Arc::clone(&self.repairer).scrub_suspected_replicas())),
+        ]
+    }
+
+    /// Installs one handler for all peer protocols of higher layers. Must be called only once.
+    pub fn answer_with(&self, answers: Arc<dyn RequestHandler>) {
+        self.set_peer_handlers(PeerHandlers {
+            read: Arc::clone(&answers),
+            backup: Arc::clone(&answers),
+            observe: Arc::clone(&answers),
+            inspect: answers,
+        });
+    }
+
+    /// Returns why a replica or the log has failed, if the node needs a restart to recover.
+    pub fn failure(&self) -> Option<String> {
         let replicas = self.replicas.load();
-        let catalogs = replicas.values().filter_map(|replica| replica.state().key_history());
-        catalogs.max_by_key(|catalog| catalog.generation)
+        let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
+            // A restart may get past a read error, which can be temporary.
+            None | Some(engine::Error::Io { .. }) => replica.failure(),
+            // Request a restart, because at startup the node replaces a corrupt replica of the meta
+            // group with a new replica from its peers. A replica that still votes first waits for an
+            // intact source (`corruption/repair.rs`).
+            Some(damage) if replica.group() == GroupId::META && !replica.is_alone() => {
+                replica.failure().map(|_| damage.to_string())
+            }
+            // Do not ask for a restart, because it would hit the same corruption again.
+            Some(_) => None,
+        };
+
+        // Skip quiesced replicas, because they do no work that could fail.
+        let failed = || replicas.values().filter(|it| !it.is_asleep()).find_map(why);
+        self.log.failure().or_else(failed).or_else(|| self.corruption.meta_restart_reason())
     }
 
-    /// True if this node knows that its cluster is in etcd mode.
-    pub fn is_etcd_mode(&self) -> bool {
-        self.has_entered_etcd_mode() || self.meta.state().is_some_and(|state| state.is_etcd_mode())
+    /// Transfers leadership of all groups that this node leads to other nodes, concurrently.
+    pub async fn hand_over(&self) {
+        let replicas = self.replicas.load_full();
+        join_all(replicas.values().map(|replica| replica.step_down())).await;
     }
 
-    /// Lets a node that has inherited etcd mode create its replica. The data directory must already
-    /// record the mode.
-    pub fn enter_etcd_mode(&self) {
-        self.has_entered_etcd_mode.store(true, Ordering::Release);
-    }
+    /// Stops all replicas.
+    pub async fn stop(&self) {
+        self.routes.stop();
+        let mut routes = self.routes.all();
+        routes.push(self.meta.route());
+        join_all(routes.into_iter().map(|route| route.close())).await;
 
-    /// The cluster's key group rule, once this node knows that the cluster is split.
-    pub fn key_groups(&self) -> Option<KeyGroups> {
-        self.routes().first()?.key_groups()
-    }
-
-    /// Sets the node's split settings. Must be called at most once, before [`Node::start_tasks`].
-    pub fn set_split_policy(&self, policy: SplitPolicy) {
-        assert!(self.split_policy.set(policy).is_ok(), "the split policy is already set");
-    }
-
-    /// Lets this node's leaders waive their leases, so that a failover need not wait for them. Lease
-    /// reads then use ReadIndex. Must be called before the node receives messages or starts its tasks.
-    pub fn disable_lease_reads(&self) {
-        self.failover.enable_waivers();
-    }
-
-    /// The node's split settings.
-    pub fn split_policy(&self) -> SplitPolicy {
-        self.split_policy.get().copied().unwrap_or_default()
+        let replicas = self.replicas.load_full();
+        join_all(replicas.values().map(|replica| replica.stop())).await;
     }
 
     /// Like [`Node::answer_with`], with a handler for each protocol.

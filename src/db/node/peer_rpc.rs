@@ -12,7 +12,7 @@ use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Node;
+use super::Host;
 use crate::raft::ask::AskKind;
 use crate::raft::delivery::TRANSFER_MAX;
 
@@ -61,12 +61,12 @@ impl<Q, R> PeerRpc<Q, R> {
     /// Sends `request` to `peer` once. An error says why there is no response.
     pub(super) async fn call(
         &self,
-        node: &Node,
+        host: &Host,
         peer: &NodeName,
         request: &Q,
         timeout: Duration,
     ) -> Result<R, String> {
-        let route = node.meta.route();
+        let route = host.meta.route();
         let payload = self.encode_request(request);
         let response = if self.uses_control_lane {
             route.ask_control(peer, payload, timeout).map_err(|it| it.message().to_owned())?.await
@@ -82,15 +82,15 @@ impl<Q, R> PeerRpc<Q, R> {
     /// every retry on a narrow link would otherwise fail too.
     pub(super) async fn transfer(
         &self,
-        node: &Node,
+        host: &Host,
         peer: &NodeName,
         request: &Q,
         timeout: Duration,
     ) -> Result<R, String> {
         assert!(!self.uses_control_lane, "the control lane carries only small messages");
 
-        let lane = node.meta.route().lane_to(peer).map_err(|it| it.message().to_owned())?;
-        let call = pin!(self.call(node, peer, request, TRANSFER_MAX));
+        let lane = host.meta.route().lane_to(peer).map_err(|it| it.message().to_owned())?;
+        let call = pin!(self.call(host, peer, request, TRANSFER_MAX));
         lane.reply(call, timeout, |_| false).await.map_err(|failure| failure.to_string())?
     }
 

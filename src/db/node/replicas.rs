@@ -24,8 +24,11 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use tokio::time::{Instant, timeout};
 
-use super::Node;
+use super::Host;
 use crate::injected_bugs::{self, Bug};
+use crate::node::corruption::Corruption;
+use crate::node::retired_logs::RetiredLogs;
+use crate::node::saved_clocks::ShardClocks;
 use crate::raft::blocking::blocking;
 use crate::raft::files::remove_files;
 use crate::raft::replica::Replica;
@@ -60,12 +63,39 @@ struct ReconcileState {
     failed: String,
 }
 
-impl Node {
+/// Creates, opens and erases the local replicas, so that they match the cluster state.
+pub(super) struct ReplicaManager {
+    pub(super) host: Arc<Host>,
+    pub(super) corruption: Arc<Corruption>,
+    pub(super) shard_clocks: Arc<ShardClocks>,
+    pub(super) retired_logs: Arc<RetiredLogs>,
+    pub(super) bootstrap: Option<Bootstrap>,
+}
+
+impl ReplicaManager {
+    pub(super) fn new(
+        host: &Arc<Host>,
+        corruption: &Arc<Corruption>,
+        shard_clocks: &Arc<ShardClocks>,
+        retired_logs: &Arc<RetiredLogs>,
+        bootstrap: Option<Bootstrap>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            corruption: Arc::clone(corruption),
+            shard_clocks: Arc::clone(shard_clocks),
+            retired_logs: Arc::clone(retired_logs),
+            bootstrap,
+        })
+    }
+
     /// Opens the replicas that the replica table lists, and removes the remaining files of erased
     /// replicas.
     pub(super) async fn open_held(&self, meta: Option<ReplicaId>) -> Result<()> {
-        let is_empty = self.table.lock().held().is_empty();
-        if is_empty && !(self.log.groups().is_empty() && self.environment.list()?.is_empty()) {
+        let is_empty = self.host.table.lock().held().is_empty();
+        if is_empty
+            && !(self.host.log.groups().is_empty() && self.host.environment.list()?.is_empty())
+        {
             // This release writes `replicas.json` before it creates any replica. Data without that
             // file is therefore not left over from an erased replica, and must not be removed.
             let message = "the data directory holds replicas, but no replicas.json that lists them: it was written by an earlier version, or the file is lost; restore it from a backup, or empty the directory and join under a new name";
@@ -76,7 +106,7 @@ impl Node {
             self.exchange_lost_meta(meta).await?;
         }
         let held = {
-            let mut table = self.table.lock();
+            let mut table = self.host.table.lock();
             if let (None, Some(meta)) = (table.replica(GroupId::META), meta) {
                 blocking(|| table.hold(GroupId::META, meta)).map_err(disk)?;
             }
@@ -84,12 +114,12 @@ impl Node {
         };
 
         // Remove the data of replicas whose erasure was interrupted.
-        for group in self.log.groups() {
+        for group in self.host.log.groups() {
             if !held.contains_key(&group) {
-                self.log.forget(group).await.map_err(disk)?;
+                self.host.log.forget(group).await.map_err(disk)?;
             }
         }
-        blocking(|| ReplicaState::remove_others(&*self.environment, &held))?;
+        blocking(|| ReplicaState::remove_others(&*self.host.environment, &held))?;
 
         for (group, replica) in held {
             self.open_unless_corrupt(group, replica).await?;
@@ -101,14 +131,14 @@ impl Node {
     /// cluster has assigned the node a new replica id.
     async fn exchange_lost_meta(&self, meta: ReplicaId) -> Result<()> {
         let is_due = {
-            let table = self.table.lock();
+            let table = self.host.table.lock();
             table.is_lost(GroupId::META) && table.replica(GroupId::META) != Some(meta)
         };
         if is_due {
             // Update the table last, so that after a crash the node requests the replacement again.
-            self.log.forget(GroupId::META).await.map_err(disk)?;
-            blocking(|| ReplicaState::set_aside(&*self.environment, GroupId::META))?;
-            blocking(|| self.table.lock().exchange(GroupId::META, meta)).map_err(disk)?;
+            self.host.log.forget(GroupId::META).await.map_err(disk)?;
+            blocking(|| ReplicaState::set_aside(&*self.host.environment, GroupId::META))?;
+            blocking(|| self.host.table.lock().exchange(GroupId::META, meta)).map_err(disk)?;
         }
         Ok(())
     }
@@ -116,7 +146,7 @@ impl Node {
     /// Opens a replica, or continues without it if its files are corrupt. Corruption in the meta
     /// group is an error, because the node cannot run without that group.
     async fn open_unless_corrupt(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
-        let opened = if self.table.lock().is_lost(id) {
+        let opened = if self.host.table.lock().is_lost(id) {
             let message =
                 "this node's write-ahead log was corrupt, so the replica's Raft vote is lost";
             Err(Error::new(Reason::Corruption, message))
@@ -125,7 +155,7 @@ impl Node {
         };
         match opened {
             Err(error) if error.reason() == Reason::Corruption && id != GroupId::META => {
-                self.record_open_failure(id, replica, &error);
+                self.corruption.record_open_failure(id, replica, &error);
                 Ok(())
             }
             opened => opened,
@@ -141,22 +171,22 @@ impl Node {
     }
 
     async fn start_replica(&self, id: GroupId, replica_id: ReplicaId) -> Result<()> {
-        let log = self.log.group(id);
-        let environment = Arc::clone(&self.environment);
+        let log = self.host.log.group(id);
+        let environment = Arc::clone(&self.host.environment);
         let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;
         if id != GroupId::META {
-            state.share_memory(&self.settings.budget.entries);
+            state.share_memory(&self.host.settings.budget.entries);
             let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
-            blocking(|| self.restore_clock(&state, log_term));
-            state.set_rules_version(self.rules_version());
-            if self.has_entered_etcd_mode() {
+            blocking(|| self.shard_clocks.restore_clock(&state, log_term));
+            state.set_rules_version(self.shard_clocks.rules_version());
+            if self.host.has_entered_etcd_mode() {
                 state.require_etcd_mode();
             }
         }
 
         let mode = self.start_mode(id, replica_id);
         let replica =
-            Replica::start(id, replica_id, log, state, self.settings.clone(), mode).await?;
+            Replica::start(id, replica_id, log, state, self.host.settings.clone(), mode).await?;
 
         self.attach(replica);
         Ok(())
@@ -165,19 +195,19 @@ impl Node {
     /// Makes `replica` this node's replica of its group.
     fn attach(&self, replica: Arc<Replica>) {
         let id = replica.group();
-        if let Some(route) = self.route(id) {
+        if let Some(route) = self.host.route(id) {
             route.set_local_replica(Some(Arc::clone(&replica)));
         }
-        let mut replicas = (**self.replicas.load()).clone();
+        let mut replicas = (**self.host.replicas.load()).clone();
         replicas.insert(id, replica);
-        self.replicas.store(Arc::new(replicas));
+        self.host.replicas.store(Arc::new(replicas));
     }
 
     /// Creates and erases replicas until the node stops.
     pub(super) async fn reconcile_replicas(self: Arc<Self>) {
         let mut work = ReconcileState::default();
         loop {
-            let version = self.meta.version();
+            let version = self.host.meta.version();
             let outcome = self.reconcile_once(&mut work).await;
 
             let failed = outcome.err().map_or_default(|error| error.to_string());
@@ -190,10 +220,10 @@ impl Node {
                 || !work.leftovers.is_empty()
                 || !work.retired_since.is_empty();
             let pause = if busy { BUSY_INTERVAL } else { POLL_INTERVAL };
-            let changed = timeout(pause, self.meta.changed(version));
+            let changed = timeout(pause, self.host.meta.changed(version));
             // Shutdown cancels only this wait. The reconciliation steps above always run to
             // completion.
-            if self.stopping.run_until_cancelled(changed).await.is_none() {
+            if self.host.stopping.run_until_cancelled(changed).await.is_none() {
                 return;
             }
         }
@@ -202,17 +232,17 @@ impl Node {
     async fn reconcile_once(&self, work: &mut ReconcileState) -> Result<()> {
         self.bootstrap_meta(work).await?;
         self.remove_leftovers(work);
-        let Some(state) = self.meta.state() else { return Ok(()) };
+        let Some(state) = self.host.meta.state() else { return Ok(()) };
         self.reconcile_mode(&state).await?;
 
         // A restarted replica may become leader before the node knows the cluster state, so the data
         // directory must record etcd mode before the replica exists.
-        if state.is_etcd_mode() && !self.has_entered_etcd_mode() {
+        if state.is_etcd_mode() && !self.host.has_entered_etcd_mode() {
             return Ok(());
         }
 
-        let rules_version = self.rules_version();
-        for replica in self.replicas() {
+        let rules_version = self.shard_clocks.rules_version();
+        for replica in self.host.replicas() {
             replica.state().set_rules_version(rules_version);
         }
 
@@ -220,21 +250,24 @@ impl Node {
         let created = self.create_wanted(work, &state).await;
         self.erase_unwanted(work, state).await?;
 
-        self.record_runtime_corruption();
+        self.corruption.record_runtime_corruption();
         created
     }
 
     /// Creates and bootstraps this node's replicas of the current and the next layout.
     async fn create_wanted(&self, work: &mut ReconcileState, state: &ClusterState) -> Result<()> {
-        for route in self.shard_routes() {
+        for route in self.host.shard_routes() {
             let id = route.id();
-            let wanted = state.replica_on(ShardId(id.0), self.name());
+            let wanted = state.replica_on(ShardId(id.0), self.host.name());
             let Some(wanted) = wanted.filter(|_| !route.was_split()) else { continue };
 
-            let held = self.table.lock().replica(id);
+            let held = self.host.table.lock().replica(id);
             if held.is_none() && !work.leftovers.contains_key(&id) {
                 self.make(id, wanted).await?;
-            } else if held == Some(wanted) && self.replica(id).is_none() && !self.does_without(id) {
+            } else if held == Some(wanted)
+                && self.host.replica(id).is_none()
+                && !self.corruption.does_without(id)
+            {
                 self.open_unless_corrupt(id, wanted).await?;
             }
             self.bootstrap_shard(work, id, state).await?;
@@ -249,25 +282,25 @@ impl Node {
         state: Arc<ClusterState>,
     ) -> Result<()> {
         let is_unwanted = |state: &ClusterState, id: GroupId, held: ReplicaId| {
-            id != GroupId::META && state.replica_on(ShardId(id.0), self.name()) != Some(held)
+            id != GroupId::META && state.replica_on(ShardId(id.0), self.host.name()) != Some(held)
         };
-        let mut unwanted = self.table.lock().held();
+        let mut unwanted = self.host.table.lock().held();
         unwanted.retain(|id, held| is_unwanted(&state, *id, *held));
         unwanted.retain(|id, _| !self.is_in_grace_period(work, &state, *id));
-        unwanted.retain(|id, _| !self.awaits_log_copy(&state, *id));
+        unwanted.retain(|id, _| !self.retired_logs.awaits_log_copy(&state, *id));
         if unwanted.is_empty() {
             return Ok(());
         }
 
         // Erasure is irreversible, so confirm the cached state with a linearizable read.
         let is_blind = injected_bugs::is(Bug::BlindErase);
-        let state = if is_blind { state } else { self.meta.confirmed().await? };
+        let state = if is_blind { state } else { self.host.meta.confirmed().await? };
         unwanted.retain(|id, held| is_unwanted(&state, *id, *held));
-        unwanted.retain(|id, _| !self.awaits_log_copy(&state, *id));
+        unwanted.retain(|id, _| !self.retired_logs.awaits_log_copy(&state, *id));
 
         let current = state.current_groups().generation();
         let next = state.next_groups().map(ShardGroups::generation);
-        blocking(|| self.table.lock().retire_generations(current, next)).map_err(disk)?;
+        blocking(|| self.host.table.lock().retire_generations(current, next)).map_err(disk)?;
 
         for id in unwanted.into_keys() {
             self.erase(work, id).await?;
@@ -284,40 +317,40 @@ impl Node {
         id: GroupId,
     ) -> bool {
         let is_source = ShardId(id.0).generation() <= state.current_groups().generation()
-            && self.route(id).is_some_and(|route| route.was_split());
-        if !is_source || self.replica(id).is_none_or(|replica| replica.leader().is_none()) {
+            && self.host.route(id).is_some_and(|route| route.was_split());
+        if !is_source || self.host.replica(id).is_none_or(|replica| replica.leader().is_none()) {
             return false;
         }
 
         let since = work.retired_since.entry(id).or_insert_with(Instant::now);
-        since.elapsed() < self.settings.election_timeout / 2
+        since.elapsed() < self.host.settings.election_timeout / 2
     }
 
     async fn make(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
-        if self.table.lock().was_erased(id, replica) {
+        if self.host.table.lock().was_erased(id, replica) {
             // This node's copy of the cluster state is stale: it lists a replica that was already
             // erased under a newer state.
             return Ok(());
         }
-        blocking(|| self.table.lock().hold(id, replica)).map_err(disk)?;
+        blocking(|| self.host.table.lock().hold(id, replica)).map_err(disk)?;
         tracing::debug!(group = %id, replica, "creating a local replica");
         self.open_unless_corrupt(id, replica).await
     }
 
     async fn erase(&self, work: &mut ReconcileState, id: GroupId) -> Result<()> {
-        blocking(|| self.table.lock().erase(id)).map_err(disk)?;
+        blocking(|| self.host.table.lock().erase(id)).map_err(disk)?;
         tracing::info!(group = %id, "erasing the local replica");
 
-        if let Some(route) = self.route(id) {
+        if let Some(route) = self.host.route(id) {
             route.set_local_replica(None);
         }
-        let mut replicas = (**self.replicas.load()).clone();
+        let mut replicas = (**self.host.replicas.load()).clone();
         let replica = replicas.remove(&id);
-        self.replicas.store(Arc::new(replicas));
+        self.host.replicas.store(Arc::new(replicas));
 
         // Clear the corruption record only after the replica is removed from the node's replica
         // map, so that a consistency check cannot mark the replica as faulty again.
-        let was_damaged = self.clear_corruption(id);
+        let was_damaged = self.corruption.clear_corruption(id);
         work.leftovers.insert(id, was_damaged);
         work.new_since.remove(&id);
         work.retired_since.remove(&id);
@@ -326,18 +359,18 @@ impl Node {
             replica.stop().await;
         }
         blocking(|| self.remove_partial_snapshots(id));
-        self.log.forget(id).await.map_err(disk)
+        self.host.log.forget(id).await.map_err(disk)
     }
 
     /// Removes the files of interrupted snapshot transfers to the group `id`, which no later transfer
     /// would replace. Errors are ignored, because the next startup clears the whole directory.
     fn remove_partial_snapshots(&self, id: GroupId) {
-        let fs = &*self.settings.fs;
+        let fs = &*self.host.settings.fs;
         let prefix = format!("{}-", id.0);
 
-        for name in fs.list(&self.inbox).unwrap_or_default() {
+        for name in fs.list(&self.host.inbox).unwrap_or_default() {
             if name.starts_with(&prefix) {
-                let _ = remove_files(fs, &self.inbox.join(name));
+                let _ = remove_files(fs, &self.host.inbox.join(name));
             }
         }
     }
@@ -345,7 +378,7 @@ impl Node {
     /// Removes the engines of erased replicas, unless a read still uses them.
     fn remove_leftovers(&self, work: &mut ReconcileState) {
         if !work.leftovers.is_empty() {
-            let environment = &*self.environment;
+            let environment = &*self.host.environment;
             let gone = |id: &GroupId, keep: bool| {
                 if !keep {
                     return ReplicaState::remove(environment, *id).is_ok();
@@ -367,7 +400,8 @@ impl Node {
 
     /// Bootstraps the meta group and stores the initial cluster state in it.
     async fn bootstrap_meta(&self, work: &mut ReconcileState) -> Result<()> {
-        let (Some(founding), Some(replica)) = (&self.bootstrap, self.replica(GroupId::META)) else {
+        let (Some(founding), Some(replica)) = (&self.bootstrap, self.host.replica(GroupId::META))
+        else {
             return Ok(());
         };
 
@@ -380,8 +414,8 @@ impl Node {
             work.new_since.remove(&GroupId::META);
         }
 
-        if self.meta.state().is_none() && replica.is_leader() {
-            self.meta.begin(&founding.state, founding.users.as_ref()).await?;
+        if self.host.meta.state().is_none() && replica.is_leader() {
+            self.host.meta.begin(&founding.state, founding.users.as_ref()).await?;
         }
         Ok(())
     }
@@ -394,14 +428,14 @@ impl Node {
         id: GroupId,
         state: &ClusterState,
     ) -> Result<()> {
-        let Some(replica) = self.replica(id) else { return Ok(()) };
+        let Some(replica) = self.host.replica(id) else { return Ok(()) };
         let Some(shard) = state.shard(ShardId(id.0)) else { return Ok(()) };
         let is_first = shard.as_of == 0 && shard.voters.contains_key(&replica.id());
         if !(is_first && replica.is_new()) {
             work.new_since.remove(&id);
             return Ok(());
         }
-        let preferred = state.planned(ShardId(id.0)).first() == Some(&self.settings.node);
+        let preferred = state.planned(ShardId(id.0)).first() == Some(&self.host.settings.node);
         if self.is_due(work, id, preferred) {
             self.initialize(&replica, shard.voters.clone()).await?;
         }
@@ -421,7 +455,7 @@ impl Node {
 
     fn is_due(&self, work: &mut ReconcileState, id: GroupId, first: bool) -> bool {
         let since = *work.new_since.entry(id).or_insert_with(Instant::now);
-        first || since.elapsed() >= self.settings.election_timeout * 2
+        first || since.elapsed() >= self.host.settings.election_timeout * 2
     }
 }
 

@@ -34,7 +34,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use self::setback::{SKEW_MAX, Setback, SetbackTracker};
-use super::Node;
+use super::Host;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::Settings;
 use crate::raft::blocking::blocking;
@@ -251,11 +251,27 @@ pub fn count_age_as_downtime(
     write_sealed(fs, directory, FILE, serde_json::to_vec(&file)?)
 }
 
-impl Node {
+/// Saves the clocks of the local shards, and restores them after a restart.
+pub struct ShardClocks {
+    host: Arc<Host>,
+    /// The shard clocks as they were last written to disk.
+    saved_clocks: Mutex<SavedClocks>,
+    downtime: Downtime,
+}
+
+impl ShardClocks {
+    pub(super) fn new(host: &Arc<Host>, downtime: Downtime) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            saved_clocks: Mutex::new(SavedClocks::load(&host.settings, &host.directory)),
+            downtime,
+        })
+    }
+
     /// Initializes the clock of a shard's replica that is about to start. `log_term` is the term of
     /// the last entry in its log.
     pub(super) fn restore_clock(&self, state: &ReplicaState, log_term: u64) {
-        let machine = &self.settings.clock;
+        let machine = &self.host.settings.clock;
         let file = &mut self.saved_clocks.lock().file;
         if let Some(saved) = file.shards.get_mut(&state.group().0) {
             // A file of release 0.3.0 has no terms, and is assumed to be current.
@@ -272,16 +288,16 @@ impl Node {
             is_certain: false,
             epoch: saved.sync.unwrap_or_default().epoch,
         });
-        state.clock().recover(machine.steady(), saved, self.settings.election_timeout / 2);
-        state
-            .clock()
-            .set_peers_can_sync(file.peers_can_sync || self.has_capability(Capability::ClockSync));
+        state.clock().recover(machine.steady(), saved, self.host.settings.election_timeout / 2);
+        state.clock().set_peers_can_sync(
+            file.peers_can_sync || self.host.has_capability(Capability::ClockSync),
+        );
     }
 
     /// Returns the cluster version whose rules new entries may use, even before a restarted node
     /// has loaded the cluster state.
     pub(super) fn rules_version(&self) -> u32 {
-        let active = self.active_version().unwrap_or(0);
+        let active = self.host.active_version().unwrap_or(0);
         active.max(self.saved_clocks.lock().file.rules_version())
     }
 
@@ -309,9 +325,9 @@ impl Node {
 
     /// Writes the file if it is outdated or the node `is_stopping`. Returns false if that fails.
     pub fn save_clocks(&self, is_stopping: bool) -> bool {
-        let machine = &self.settings.clock;
-        let replicas = self.replicas();
-        let peers_can_sync = self.has_capability(Capability::ClockSync)
+        let machine = &self.host.settings.clock;
+        let replicas = self.host.replicas();
+        let peers_can_sync = self.host.has_capability(Capability::ClockSync)
             || self.saved_clocks.lock().file.peers_can_sync;
 
         let mut shards = BTreeMap::new();
@@ -334,7 +350,7 @@ impl Node {
         let rules_version = self.rules_version();
         let current = ClockFile {
             version: VERSION,
-            cluster: self.settings.cluster,
+            cluster: self.host.settings.cluster,
             peers_can_sync,
             cluster_version: Some(rules_version),
             has_version_4_rules: rules_version >= 4,
@@ -347,7 +363,7 @@ impl Node {
         // A follower's estimate varies by up to one heartbeat interval, which is at most this long.
         let tolerance = match replicas.first() {
             Some(replica) if replica.is_alone() => STANDALONE_TOLERANCE,
-            _ => self.settings.election_timeout / 3,
+            _ => self.host.settings.election_timeout / 3,
         };
         if !is_stopping && current.is_close_to(&self.saved_clocks.lock().file, tolerance) {
             return true;
@@ -356,7 +372,12 @@ impl Node {
         let writer = Arc::clone(&self.saved_clocks.lock().writer);
         let written = blocking(|| -> io::Result<()> {
             let _writing = writer.lock();
-            write_sealed(&*self.settings.fs, &self.directory, FILE, serde_json::to_vec(&current)?)?;
+            write_sealed(
+                &*self.host.settings.fs,
+                &self.host.directory,
+                FILE,
+                serde_json::to_vec(&current)?,
+            )?;
             self.saved_clocks.lock().file = current;
             Ok(())
         });

@@ -8,14 +8,24 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 
-use super::{Node, ShardRoute};
+use super::{Host, ShardRoute};
 use crate::raft::types::NodeName;
 
-impl Node {
+/// Finds the groups that have lost their quorum.
+pub struct Quorums {
+    host: Arc<Host>,
+}
+
+impl Quorums {
+    pub(super) fn new(host: &Arc<Host>) -> Arc<Self> {
+        Arc::new(Self { host: Arc::clone(host) })
+    }
+
     /// Returns the routes on which clients' requests can wait.
     fn client_routes(&self) -> Vec<&Arc<ShardRoute>> {
-        let shards = self.shard_routes().filter(|route| !route.was_split() && !route.is_target());
-        shards.chain([self.meta.route()]).collect()
+        let shards =
+            self.host.shard_routes().filter(|route| !route.was_split() && !route.is_target());
+        shards.chain([self.host.meta.route()]).collect()
     }
 
     /// Probes the voters of all groups, and returns the nodes that respond, including this node.
@@ -23,7 +33,7 @@ impl Node {
         let nodes: BTreeSet<_> =
             self.client_routes().into_iter().flat_map(|route| voters(route)).collect();
         let probes = nodes.into_iter().map(|node| async move {
-            (node == *self.name() || self.settings.responds(&node).await).then_some(node)
+            (node == *self.host.name() || self.host.settings.responds(&node).await).then_some(node)
         });
         join_all(probes).await.into_iter().flatten().collect()
     }

@@ -21,8 +21,9 @@ use kvstore_net::peers::transport::Lane;
 use kvstore_storage::util::coding::{Cursor, put_varint};
 use tokio::time::sleep;
 
-use super::Node;
+use super::Host;
 use super::check::ReplicaStatus;
+use crate::node::check::runs::Checker;
 use crate::raft::Replica;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
@@ -40,15 +41,26 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay after a failed attempt, which makes the other replicas read all of their data.
 const RETRY_DELAY: Duration = Duration::from_mins(1);
 
-impl Node {
+/// Rebuilds the replicas that a full disk has blocked.
+pub(super) struct SpaceRecovery {
+    host: Arc<Host>,
+    checker: Arc<Checker>,
+}
+
+impl SpaceRecovery {
+    pub(super) fn new(host: &Arc<Host>, checker: &Arc<Checker>) -> Arc<Self> {
+        Arc::new(Self { host: Arc::clone(host), checker: Arc::clone(checker) })
+    }
+
     /// Rebuilds blocked replicas, one at a time, until the task is cancelled.
     pub(super) async fn recover_blocked_replicas(self: Arc<Self>) {
         let mut was_blocked = false;
         loop {
             sleep(POLL_INTERVAL).await;
-            let state = self.meta.state().filter(|it| it.has_capability(Capability::NodeHealth));
+            let state =
+                self.host.meta.state().filter(|it| it.has_capability(Capability::NodeHealth));
             let Some(state) = state else { continue };
-            let mut blocked = self.replicas();
+            let mut blocked = self.host.replicas();
             blocked.retain(|it| it.is_blocked_by_space() && it.voters().contains(&it.id()));
             if !std::mem::replace(&mut was_blocked, !blocked.is_empty()) {
                 continue;
@@ -74,12 +86,12 @@ impl Node {
 
         let total: i128 = gains.iter().map(|(gain, _)| gain).sum();
         let (_, replica) = gains.into_iter().max_by_key(|(gain, _)| *gain)?;
-        self.settings.room.restores_reserve(total).then_some(replica)
+        self.host.settings.room.restores_reserve(total).then_some(replica)
     }
 
     async fn size_on_leader(&self, replica: &Replica) -> Option<u64> {
         let Leader::There(_, leader) = replica.leader()? else { return None };
-        let settings = &self.settings;
+        let settings = &self.host.settings;
         let envelope = Envelope::of_caller(settings.cluster, replica.group());
         let request = Request::Ask(Bytes::from_static(SIZE_REQUEST)).encode(&envelope);
 
@@ -91,7 +103,7 @@ impl Node {
     /// Responds to a size request for `group`.
     pub(super) fn respond_with_size(&self, group: GroupId) -> Bytes {
         let mut response = Vec::new();
-        if let Some(leader) = self.replica(group).filter(|replica| replica.is_leader()) {
+        if let Some(leader) = self.host.replica(group).filter(|replica| replica.is_leader()) {
             put_varint(&mut response, size(&leader));
         }
         response.into()
@@ -100,7 +112,7 @@ impl Node {
     /// Retires `replica`, after verifying that all other voters are intact.
     async fn rebuild(&self, state: &ClusterState, replica: Arc<Replica>) -> Result<()> {
         let shard = ShardId(replica.group().0);
-        let peers = self.verify_other_voters(state, replica.group()).await?;
+        let peers = self.checker.verify_other_voters(state, replica.group()).await?;
         if let Some(peer) = peers.iter().find(|peer| peer.status != ReplicaStatus::Ok) {
             let status = peer.status.as_str();
             let message = format!("{shard}: the replica on {} is {status}", peer.node);
@@ -108,7 +120,7 @@ impl Node {
         }
 
         if replica.is_blocked_by_space() {
-            self.meta.change(|state| state.renew_replica(shard, replica.id())).await?;
+            self.host.meta.change(|state| state.renew_replica(shard, replica.id())).await?;
             tracing::warn!(
                 "{shard}: no disk space to catch up; erasing the local replica to copy it again"
             );

@@ -25,7 +25,7 @@ use kvstore_core::types::ShardId;
 use kvstore_storage::wal::Level;
 use tokio::time::{sleep, timeout};
 
-use super::Node;
+use crate::node::replicas::ReplicaManager;
 use crate::raft::blocking::blocking;
 use crate::raft::replica::{RETRY_PAUSE, Replica, StartMode};
 use crate::raft::types::{GroupId, ReplicaId};
@@ -41,10 +41,10 @@ fn needs_restart(replica: &Replica, is_standalone: bool) -> bool {
     }
 }
 
-impl Node {
+impl ReplicaManager {
     /// Returns the mode in which to start a replica that the node is opening.
     pub(super) fn start_mode(&self, id: GroupId, replica_id: ReplicaId) -> StartMode {
-        if !self.is_standalone.load(Ordering::Acquire) {
+        if !self.host.is_standalone.load(Ordering::Acquire) {
             return StartMode::WithOthers;
         }
 
@@ -54,7 +54,7 @@ impl Node {
             }),
             GroupId(shard) => {
                 let first = self.bootstrap.as_ref().map(|founding| &*founding.state);
-                let known = self.meta.state();
+                let known = self.host.meta.state();
                 let shard = known.as_deref().or(first).and_then(|it| it.shard(ShardId(shard)));
                 shard.is_some_and(|shard| {
                     let voters = &shard.voters;
@@ -70,7 +70,7 @@ impl Node {
         // Stay in replicated mode during a resharding, because the copy requires replicas that run
         // under openraft.
         let is_standalone = state.members.len() == 1 && !state.is_splitting();
-        if self.is_standalone.swap(is_standalone, Ordering::AcqRel) != is_standalone {
+        if self.host.is_standalone.swap(is_standalone, Ordering::AcqRel) != is_standalone {
             tracing::info!(
                 "{}",
                 if is_standalone {
@@ -79,14 +79,14 @@ impl Node {
                     "switching to replicated mode"
                 }
             );
-            if !is_standalone && self.settings.safety < Level::Sync {
+            if !is_standalone && self.host.settings.safety < Level::Sync {
                 tracing::warn!(
                     "kvstore.storage.sync applies only to a standalone node: every write is synced from now on"
                 );
             }
         }
 
-        for replica in self.replicas.load_full().values() {
+        for replica in self.host.replicas.load_full().values() {
             if needs_restart(replica, is_standalone) {
                 self.restart_in_other_mode(replica, is_standalone).await?;
             }
@@ -97,9 +97,9 @@ impl Node {
     /// Restarts a replica in the other mode.
     async fn restart_in_other_mode(&self, old: &Arc<Replica>, is_standalone: bool) -> Result<()> {
         let id = old.group();
-        let Some(route) = self.route(id).filter(|it| !it.was_split()) else { return Ok(()) };
+        let Some(route) = self.host.route(id).filter(|it| !it.was_split()) else { return Ok(()) };
         route.divert(None);
-        let Ok(_paused) = timeout(self.settings.election_timeout, route.pause()).await else {
+        let Ok(_paused) = timeout(self.host.settings.election_timeout, route.pause()).await else {
             // An in-flight command did not finish in time. The next reconciliation pass retries the
             // mode switch.
             route.set_local_replica(Some(Arc::clone(old)));
@@ -113,7 +113,7 @@ impl Node {
         if !is_standalone {
             // Sync first, because standalone mode may leave unsynced entries and Raft treats the
             // log as durable.
-            blocking(|| self.log.sync()).map_err(|error| {
+            blocking(|| self.host.log.sync()).map_err(|error| {
                 Error::new(Reason::ReadOnly, format!("the log cannot be synced: {error}"))
             })?;
         }
@@ -125,7 +125,7 @@ impl Node {
             old.id(),
             old.log().clone(),
             Arc::clone(old.state()),
-            self.settings.clone(),
+            self.host.settings.clone(),
             mode,
         );
         let replica = match replica.await {
@@ -144,12 +144,12 @@ impl Node {
             }
         };
         // Ignore a timeout: if the election takes longer, clients wait for a leader as usual.
-        let _ = timeout(self.settings.election_timeout, leads).await;
+        let _ = timeout(self.host.settings.election_timeout, leads).await;
         tracing::debug!(group = %id, alone = replica.is_alone(), "restarted the local replica");
 
-        let mut replicas = (**self.replicas.load()).clone();
+        let mut replicas = (**self.host.replicas.load()).clone();
         replicas.insert(id, Arc::clone(&replica));
-        self.replicas.store(Arc::new(replicas));
+        self.host.replicas.store(Arc::new(replicas));
         route.set_local_replica(Some(replica));
         Ok(())
     }

@@ -23,7 +23,7 @@ use kvstore_storage::util::coding::{Cursor, put_varint};
 use tokio::time::{Instant, sleep};
 
 use super::meta::CHANGE_TIMEOUTS;
-use super::{Meta, Node};
+use super::{Host, Meta};
 use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
 
@@ -77,7 +77,16 @@ pub(super) async fn answer(meta: &Meta, question: &Bytes) -> Option<Bytes> {
     Some(question.clone())
 }
 
-impl Node {
+/// Changes the cluster's users, and keeps this node's copy current.
+pub struct Users {
+    host: Arc<Host>,
+}
+
+impl Users {
+    pub(super) fn new(host: &Arc<Host>) -> Arc<Self> {
+        Arc::new(Self { host: Arc::clone(host) })
+    }
+
     /// Applies `transition` to the users and commits the result. Also returns the nodes that did
     /// not confirm the change within [`FOLLOWED_WITHIN`], including nodes that are down.
     ///
@@ -96,18 +105,18 @@ impl Node {
     /// Periodically validates the cached user list with a linearizable read. Each success extends
     /// the time for which this node trusts the list.
     pub(super) async fn keep_users_confirmed(self: Arc<Self>) {
-        let settings = &self.settings;
+        let settings = &self.host.settings;
         // Trust the cached user list for at least this long. Otherwise the list could expire during
         // an ordinary election in the meta group, and the node would reject all clients.
         let shortest = settings.election_timeout * CHANGE_TIMEOUTS;
         let limit = settings.stale_max.map(|limit| limit.max(shortest));
         let interval = (limit.unwrap_or_default() / CONFIRMATIONS).max(settings.election_timeout);
 
-        self.meta.changed(0).await;
+        self.host.meta.changed(0).await;
         let mut confirmed_at = None;
         loop {
             let began = settings.clock.steady();
-            let is_confirmed = self.meta.confirm_users().await.is_ok();
+            let is_confirmed = self.host.meta.confirm_users().await.is_ok();
             if is_confirmed {
                 confirmed_at = Some(began);
             }
@@ -115,9 +124,10 @@ impl Node {
             if let Some(at) = confirmed_at {
                 // The cached user list of a standalone node never expires, because such a node
                 // cannot miss a change.
-                let is_standalone = self.replica(GroupId::META).is_some_and(|meta| meta.is_alone());
+                let is_standalone =
+                    self.host.replica(GroupId::META).is_some_and(|meta| meta.is_alone());
                 let deadline = limit.filter(|_| !is_standalone).map(|limit| at + limit);
-                self.meta.freshness().trust_until(deadline);
+                self.host.meta.freshness().trust_until(deadline);
             }
 
             if is_confirmed && limit.is_none() {
@@ -133,15 +143,15 @@ impl Node {
         version: u64,
         limit: Duration,
     ) -> Vec<(NodeName, PeerAcknowledgement)> {
-        let state = self.meta.state();
+        let state = self.host.meta.state();
         let members = state.iter().flat_map(|state| state.members.keys());
-        let others = members.filter(|node| *node != self.name());
-        let up = others.filter(|node| self.settings.transport.reaches(node));
+        let others = members.filter(|node| *node != self.host.name());
+        let up = others.filter(|node| self.host.settings.transport.reaches(node));
 
         join_all(up.map(async |node| {
             let question = question(version);
-            let limit = if self.meta.route().avoids(node) { DEGRADED_WITHIN } else { limit };
-            let said = match self.meta.route().ask(node, question.clone(), limit) {
+            let limit = if self.host.meta.route().avoids(node) { DEGRADED_WITHIN } else { limit };
+            let said = match self.host.meta.route().ask(node, question.clone(), limit) {
                 Err(_) => PeerAcknowledgement::Nothing,
                 Ok(asked) => match asked.await {
                     Ok(answer) if answer == question => PeerAcknowledgement::Follows,
@@ -172,7 +182,7 @@ impl Node {
             );
             return Err(Error::new(Reason::FailedPrecondition, message));
         }
-        self.meta.change_users(transition).await
+        self.host.meta.change_users(transition).await
     }
 
     /// Waits until all reachable nodes have applied the committed changes to the users. Returns the
@@ -180,12 +190,12 @@ impl Node {
     pub async fn propagate_users(&self) -> Vec<NodeName> {
         let mut confirmed = Vec::new();
         // If the read fails, the committed version is unknown, so no node can confirm it.
-        if self.meta.confirm_users().await.is_ok() {
-            let said = self.ask_about_users(self.meta.users_version(), FOLLOWED_WITHIN).await;
+        if self.host.meta.confirm_users().await.is_ok() {
+            let said = self.ask_about_users(self.host.meta.users_version(), FOLLOWED_WITHIN).await;
             let follow = said.into_iter().filter(|(_, said)| *said == PeerAcknowledgement::Follows);
-            confirmed.extend(follow.map(|(node, _)| node).chain([self.name().clone()]));
+            confirmed.extend(follow.map(|(node, _)| node).chain([self.host.name().clone()]));
         }
-        let state = self.meta.state();
+        let state = self.host.meta.state();
         let members = state.iter().flat_map(|state| state.members.keys());
         members.filter(|node| !confirmed.contains(node)).cloned().collect()
     }
@@ -193,6 +203,6 @@ impl Node {
     /// True if this node has validated its cached user list against the meta group recently enough
     /// to trust the list.
     pub fn trusts_users(&self) -> bool {
-        self.meta.freshness().is_fresh(|| self.settings.clock.steady())
+        self.host.meta.freshness().is_fresh(|| self.host.settings.clock.steady())
     }
 }

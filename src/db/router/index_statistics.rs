@@ -16,10 +16,11 @@ use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
+use super::Freshness;
 use super::remote::{ReadRequest, ReadResult, RemoteRead, decode_response};
 use super::shard_map::ShardMap;
 use super::validate_response::validate_response;
-use super::{Freshness, Router};
+use crate::router::Indexes;
 use crate::shard::ReadHandle;
 
 /// How long a listing waits for a node, in addition to the round trip.
@@ -57,14 +58,14 @@ pub struct IndexReport {
     pub(super) sizes: Vec<(ShardId, Vec<u64>)>,
 }
 
-impl Router {
+impl Indexes<'_> {
     /// Counts a page that this node has read from the indexes `ids`.
-    pub(super) fn count_index_reads(&self, ids: &[u64], now: Timestamp) {
+    pub(super) fn count_index_reads(self, ids: &[u64], now: Timestamp) {
         if ids.is_empty() {
             return;
         }
 
-        let mut uses = self.index_uses.lock();
+        let mut uses = self.router.index_uses.lock();
         for id in ids {
             let used = uses.entry(*id).or_default();
             used.reads += 1;
@@ -73,7 +74,7 @@ impl Router {
 
         if uses.len() > COUNTERS_MAX {
             let handles =
-                self.shards().iter().filter_map(|shard| shard.read_handle(Freshness::Stale));
+                self.router.shards().iter().filter_map(|shard| shard.read_handle(Freshness::Stale));
             let mut existing = BTreeSet::new();
             for catalog in handles.filter_map(|handle| handle.indexes()) {
                 existing.extend(catalog.indexes.iter().map(|index| index.id));
@@ -83,15 +84,15 @@ impl Router {
     }
 
     /// Returns this node's report about the indexes `ids`, without sizes.
-    pub(super) fn index_uses(&self, ids: &[u64]) -> IndexReport {
-        let all = self.index_uses.lock();
+    pub(super) fn index_uses(self, ids: &[u64]) -> IndexReport {
+        let all = self.router.index_uses.lock();
         let uses = ids.iter().map(|id| all.get(id).copied().unwrap_or_default()).collect();
         IndexReport { uses, sizes: Vec::new() }
     }
 
     /// Returns this node's report about the indexes `ids`. May read from the disk.
     pub(super) fn local_index_report(
-        &self,
+        self,
         ids: &[u64],
         handles: &[(ShardId, ReadHandle)],
     ) -> Result<IndexReport> {
@@ -101,18 +102,18 @@ impl Router {
 
     /// Returns the report of `node`, which may be this node, or `None` if the request fails.
     async fn index_report_of(
-        &self,
+        self,
         node: &NodeName,
         request: &Arc<ReadRequest>,
         slices: ShardMap,
         deadline: Instant,
     ) -> Option<IndexReport> {
-        let route = self.base_route();
+        let route = self.router.base_route();
         let shards: Vec<_> = slices.shards().collect();
         let freshness = Freshness::Stale;
 
         let response = if route.node_settings()?.node == *node {
-            Box::pin(self.read_local(request, &shards, freshness, deadline)).await.ok()?
+            Box::pin(self.router.read_local(request, &shards, freshness, deadline)).await.ok()?
         } else {
             let left = deadline.saturating_duration_since(Instant::now());
             let read = RemoteRead { request: &**request, shards, freshness, left };
@@ -130,7 +131,7 @@ impl Router {
     /// Collects the statistics of the indexes `ids` from the cluster's `members`. Needs
     /// `Capability::FieldExpressions`.
     pub async fn index_statistics(
-        &self,
+        self,
         ids: &[u64],
         members: &[NodeName],
         deadline: Instant,
@@ -139,12 +140,12 @@ impl Router {
             return BTreeMap::new();
         }
 
-        let timeout = NODE_TIMEOUT + self.base_route().round_trip_allowance();
+        let timeout = NODE_TIMEOUT + self.router.base_route().round_trip_allowance();
         let deadline = deadline.min(Instant::now() + timeout);
         let request = Arc::new(ReadRequest::IndexStatistics(ids.to_vec()));
 
         loop {
-            let slices = self.slices();
+            let slices = self.router.slices();
             let mut calls = Vec::with_capacity(members.len());
             for node in members {
                 let report = self.index_report_of(node, &request, slices, deadline);
@@ -152,7 +153,7 @@ impl Router {
             }
             let reports: Vec<_> = join_all(calls).await.into_iter().flatten().flatten().collect();
 
-            if !self.is_outdated(slices) {
+            if !self.router.is_outdated(slices) {
                 let totals =
                     (0..ids.len()).map(|position| total(&reports, position, members.len(), slices));
                 return ids.iter().copied().zip(totals).collect();

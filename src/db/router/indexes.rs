@@ -43,7 +43,8 @@ impl Catalog for IndexCatalog {
     }
 
     async fn of_shards(router: &Router, deadline: Instant) -> Result<Vec<Self>> {
-        let (_, catalogs) = router.read_available(&Read::index_catalogs(), deadline).await?;
+        let (_, catalogs) =
+            router.catalogs().read_available(&Read::index_catalogs(), deadline).await?;
         Ok(catalogs.iter().flatten().map(ShardCatalog::definitions).collect())
     }
 
@@ -60,14 +61,20 @@ impl Catalog for IndexCatalog {
     }
 }
 
-impl Router {
+/// Reports the progress and the use of secondary indexes.
+#[derive(Clone, Copy)]
+pub struct Indexes<'a> {
+    pub(super) router: &'a Router,
+}
+
+impl Indexes<'_> {
     /// Returns the progress of each index in `catalog`, by id.
     ///
     /// # Errors
     ///
     /// NOT_SERVING before this node has joined its cluster.
     pub async fn index_progress(
-        &self,
+        self,
         catalog: &IndexCatalog,
         deadline: Instant,
     ) -> Result<BTreeMap<u64, IndexProgress>> {
@@ -76,7 +83,8 @@ impl Router {
         }
 
         let read = Read::index_catalogs();
-        let (shards, catalogs) = self.read_available(&read, shard_deadline(deadline)).await?;
+        let (shards, catalogs) =
+            self.router.catalogs().read_available(&read, shard_deadline(deadline)).await?;
         let catalogs: Vec<_> = catalogs.into_iter().flatten().collect();
         let responded = u32::try_from(catalogs.len()).expect("the shard count fits in a u32");
 

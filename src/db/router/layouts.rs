@@ -10,14 +10,13 @@ use std::sync::Arc;
 use kvstore_core::error::{Error, Kind, Reason, Result};
 use kvstore_core::types::ShardId;
 
-use super::Router;
 use super::shard_map::ShardMap;
 use crate::node::{PerGeneration, ShardRoute};
 use crate::shard::Shard;
 
-/// The handles of all shards that this node has known. Append-only, because [`Router::shards`] lends
+/// The handles of all shards that this node has known. Append-only, because [`Self::shards`] lends
 /// them out. A retired shard's handle does not keep its replica alive.
-pub(super) struct ShardTable {
+pub struct Layouts {
     /// Generation 0: the configured shards, optionally followed by the initial shard.
     first: Box<[Shard]>,
     later: PerGeneration<Box<[Shard]>>,
@@ -25,7 +24,7 @@ pub(super) struct ShardTable {
     assumed: ShardMap,
 }
 
-impl ShardTable {
+impl Layouts {
     pub(super) fn new(shards: Vec<Shard>, configured: u32) -> Self {
         let assumed = if shards.len() > configured as usize {
             ShardMap::ungrouped(configured, 1)
@@ -52,14 +51,17 @@ impl ShardTable {
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
         Some(&self.later.get_or_init(generation, || routes.iter().map(shard).collect())[..])
     }
-}
 
-impl Router {
+    /// The shards that currently own keys, in id order.
+    pub fn shards(&self) -> &[Shard] {
+        self.shards_of(self.slices())
+    }
+
     /// Returns the shards of a layout of this node, by position.
     #[inline]
     pub(super) fn shards_of(&self, slices: ShardMap) -> &[Shard] {
         let first = slices.first_shard();
-        let shards = self.table.generation(first.generation());
+        let shards = self.generation(first.generation());
         let shards = shards.expect("a layout has routes before it is visible");
         &shards[first.position() as usize..][..slices.count as usize]
     }
@@ -114,30 +116,22 @@ impl Router {
         }
     }
 
-    /// Removes the cache entries of retired shards.
-    pub(super) fn prune_caches(&self) {
-        let slices = self.slices();
-        self.txns.retain(slices);
-        self.hub.retain(slices);
-        self.lease_censuses.retain(slices);
-    }
-
     /// Returns a route for what all routes share, such as the node's settings. It may be retired.
     #[inline]
     pub fn base_route(&self) -> &ShardRoute {
-        self.table.first[0].route()
+        self.first[0].route()
     }
 
     /// Returns the current layout.
     #[inline]
     pub fn slices(&self) -> ShardMap {
-        self.base_route().current_groups().map_or(self.table.assumed, ShardMap::from)
+        self.base_route().current_groups().map_or(self.assumed, ShardMap::from)
     }
 
     /// Returns a shard of any layout. Fails with NOT_SERVING if the id is from a peer whose layout this
     /// node has missed or not learned yet.
     pub fn shard_of_id(&self, id: ShardId) -> Result<&Shard> {
-        let shards = self.table.generation(id.generation()).unwrap_or_default();
+        let shards = self.generation(id.generation()).unwrap_or_default();
         shards.get(id.position() as usize).ok_or_else(|| {
             Error::new(Reason::NotServing, format!("this node does not know the layout of {id}"))
         })

@@ -83,7 +83,7 @@ pub async fn maintain_change_logs(
         router.end_old_views();
         router.prune_caches();
         if let Some(node) = router.base_route().owner() {
-            node.set_history_time(limits().time);
+            node.retired_logs.set_history_time(limits().time);
         }
 
         // The targets of a resharding start their change logs during the copy. Otherwise watches would

@@ -63,6 +63,7 @@ pub(crate) mod watch;
 
 use std::borrow::Cow;
 use std::future::Future;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -75,17 +76,20 @@ use kvstore_storage::engine::KeyRange;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::batch::{Atomicity, Batch};
+pub use self::catalogs::Catalogs;
 use self::cover::CoverCache;
 pub use self::delete_range::DeleteCommands;
 use self::etcd::CountCache;
 pub(crate) use self::etcd::EtcdResult;
-pub use self::etcd::{EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
+pub use self::etcd::{Etcd, EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
 pub use self::index_statistics::IndexStatistics;
 use self::index_statistics::IndexUses;
-pub use self::indexes::IndexProgress;
+pub use self::indexes::{IndexProgress, Indexes};
+pub use self::key_history::KeyHistory;
 pub use self::key_history::clocks::AHEAD_MAX_MS;
 pub use self::key_history::rollback::{Restoration, RollbackOutcome, RollbackStep};
-use self::layouts::ShardTable;
+pub use self::layouts::Layouts;
+pub use self::leases::Leases;
 use self::leases::shares::CensusCache;
 pub use self::leases::shares::LeaseLimit;
 pub use self::merge::{ReadItem, ReadPage};
@@ -100,9 +104,10 @@ pub use self::selection::{Order, Selection};
 pub use self::snapshot::Snapshot;
 use self::snapshot::Snapshots;
 pub use self::snapshot::etcd::{EtcdExport, EtcdExportItem};
-pub use self::statistics::ClusterCounts;
+pub use self::statistics::{ClusterCounts, Statistics};
 pub use self::totals::{Aggregation, Group, Totals, TotalsToken};
 use self::txn::Transactions;
+pub use self::usage::UsageReports;
 use self::watch::Hub;
 pub use self::watch::{
     BatchKey, ChangeBatch, EventBatch, Filter, Start, WatchId, WatchMessage, WatchOptions,
@@ -116,9 +121,12 @@ use crate::shard::Shard;
 use crate::state_machine::Fingerprint;
 
 /// Routes operations to shards, each of which owns a slice of the key hash space. Cheap to clone.
+///
+/// The router's own methods are the reads, writes, transactions, snapshots and watches, which call
+/// each other. Each feature that builds on them has its own type, such as [`Leases`].
 #[derive(Clone)]
 pub struct Router {
-    table: Arc<ShardTable>,
+    layouts: Arc<Layouts>,
     request_ids: Arc<RequestIds>,
     txns: Arc<Transactions>,
     snapshots: Arc<Snapshots>,
@@ -134,6 +142,15 @@ pub struct Router {
     account: Option<Arc<Account>>,
     /// The author of this router's writes; see [`Self::attributed`].
     attribution: Option<Attribution>,
+}
+
+impl Deref for Router {
+    type Target = Layouts;
+
+    #[inline]
+    fn deref(&self) -> &Layouts {
+        &self.layouts
+    }
 }
 
 /// Returns the shard that owns `key` when the hash space is divided into `shards` equal slices.
@@ -186,7 +203,7 @@ impl Router {
         }
 
         Self {
-            table: Arc::new(ShardTable::new(shards, slices)),
+            layouts: Arc::new(Layouts::new(shards, slices)),
             request_ids: Arc::default(),
             txns: Arc::default(),
             snapshots: Arc::default(),
@@ -202,9 +219,40 @@ impl Router {
         }
     }
 
-    /// The shards that currently own keys, in id order.
-    pub fn shards(&self) -> &[Shard] {
-        self.shards_of(self.slices())
+    pub const fn catalogs(&self) -> Catalogs<'_> {
+        Catalogs { router: self }
+    }
+
+    pub const fn etcd(&self) -> Etcd<'_> {
+        Etcd { router: self }
+    }
+
+    pub const fn indexes(&self) -> Indexes<'_> {
+        Indexes { router: self }
+    }
+
+    pub const fn key_history(&self) -> KeyHistory<'_> {
+        KeyHistory { router: self }
+    }
+
+    pub const fn leases(&self) -> Leases<'_> {
+        Leases { router: self }
+    }
+
+    pub const fn statistics(&self) -> Statistics<'_> {
+        Statistics { router: self }
+    }
+
+    pub const fn usage(&self) -> UsageReports<'_> {
+        UsageReports { router: self }
+    }
+
+    /// Removes the cache entries of retired shards.
+    fn prune_caches(&self) {
+        let slices = self.slices();
+        self.txns.retain(slices);
+        self.hub.retain(slices);
+        self.lease_censuses.retain(slices);
     }
 
     /// Stores one value. Returns its version.

@@ -190,7 +190,7 @@ impl Router {
         handles: &[(ShardId, ReadHandle)],
         deadline: Instant,
     ) -> Result<ReadResult> {
-        let confirmed = self.refresh_counts(handles, deadline).await;
+        let confirmed = self.statistics().refresh_counts(handles, deadline).await;
         let (mut result, _) = self.read_handles(request, handles).await?;
         if let ReadResult::Counts(counts) = &mut result {
             for (count, is_confirmed) in counts.iter_mut().zip(confirmed) {
@@ -253,12 +253,14 @@ impl Router {
                 self.count_reads(handles).map(|()| self.page_result(page, query))
             }
             ReadRequest::Figures => {
-                let figures =
-                    handles.iter().map(|(id, it)| Ok(self.statistics_of(*id, it)?.statistics));
+                let figures = handles
+                    .iter()
+                    .map(|(id, it)| Ok(self.statistics().statistics_of(*id, it)?.statistics));
                 figures.collect::<Result<_>>().map(ReadResult::Figures)
             }
             ReadRequest::Counts => {
-                let counts = handles.iter().map(|(id, handle)| self.statistics_of(*id, handle));
+                let counts =
+                    handles.iter().map(|(id, handle)| self.statistics().statistics_of(*id, handle));
                 counts.collect::<Result<_>>().map(ReadResult::Counts)
             }
             ReadRequest::Changes { from, bytes_max } => {
@@ -312,7 +314,7 @@ impl Router {
                 Ok(ReadResult::Indexes(catalogs.map(Arc::unwrap_or_clone).collect()))
             }
             ReadRequest::IndexStatistics(ids) => {
-                self.local_index_report(ids, handles).map(ReadResult::IndexStatistics)
+                self.indexes().local_index_report(ids, handles).map(ReadResult::IndexStatistics)
             }
             ReadRequest::Decisions(ids) => {
                 let told = handles.iter().map(|(id, handle)| decisions_of(*id, handle, ids));
@@ -362,7 +364,7 @@ impl Router {
             let metrics = &settings.metrics.indexes;
             metrics.count_page(report.scanned_shards == 0, report.rows_examined);
             metrics.count_overhead(report.entries_examined, report.rows_skipped);
-            self.count_index_reads(&report.index_ids, settings.clock.now());
+            self.indexes().count_index_reads(&report.index_ids, settings.clock.now());
         }
 
         page.report.take_if(|_| query.selection().is_none_or(|selection| !selection.explain));
@@ -393,7 +395,9 @@ impl Router {
             ReadRequest::Quotas(_) => ReadResult::Quotas(QuotaReading::default()),
             ReadRequest::Usage(_) => ReadResult::Usage(UsageReport::default()),
             ReadRequest::Indexes => ReadResult::Indexes(Vec::new()),
-            ReadRequest::IndexStatistics(ids) => ReadResult::IndexStatistics(self.index_uses(ids)),
+            ReadRequest::IndexStatistics(ids) => {
+                ReadResult::IndexStatistics(self.indexes().index_uses(ids))
+            }
             ReadRequest::Decisions(_) => ReadResult::Decisions(Vec::new()),
             ReadRequest::Snapshot { .. } => ReadResult::Taken(Vec::new()),
         }

@@ -26,7 +26,7 @@ impl Router {
             return Err(Error::new(Reason::NotServing, "the node is starting or stopping"));
         };
 
-        let read = node.read_retired_log(shard, from, bytes_max);
+        let read = node.retired_logs.read_retired_log(shard, from, bytes_max);
         timeout_at(deadline, read).await.unwrap_or_else(|_| {
             let message = format!("{shard}: no node returned the retired change log in time");
             Err(Error::new(Reason::NoQuorum, message))

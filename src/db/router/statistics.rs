@@ -31,7 +31,13 @@ pub struct ClusterCounts {
     pub is_exact: bool,
 }
 
-impl Router {
+/// Gathers the shards' sizes and key counts.
+#[derive(Clone, Copy)]
+pub struct Statistics<'a> {
+    pub(super) router: &'a Router,
+}
+
+impl Statistics<'_> {
     /// Returns each shard's statistics, in order, from a local or remote replica. Shards that no
     /// node serves within the timeout are omitted. Shards are numbered by their position in
     /// [`Self::shards`]. Key and byte counts are estimates, because this method starts no scan.
@@ -39,17 +45,20 @@ impl Router {
     /// # Errors
     ///
     /// NOT_SERVING before this node has joined its cluster.
-    pub async fn figures(&self) -> Result<Vec<ShardStatistics>> {
-        self.across_switches(|slices| self.estimates_in(slices)).await
+    pub async fn figures(self) -> Result<Vec<ShardStatistics>> {
+        self.router.across_switches(|slices| self.estimates_in(slices)).await
     }
 
-    async fn estimates_in(&self, slices: ShardMap) -> Result<Vec<ShardStatistics>> {
+    async fn estimates_in(self, slices: ShardMap) -> Result<Vec<ShardStatistics>> {
         self.gather_statistics(slices, &Read::statistics(), |it| &mut it.shard).await
     }
 
-    async fn counts_in(&self, slices: ShardMap, peers_can_count: bool) -> Result<ClusterCounts> {
-        let is_local =
-            self.shards_of(slices).iter().all(|it| it.read_handle(Freshness::Stale).is_some());
+    async fn counts_in(self, slices: ShardMap, peers_can_count: bool) -> Result<ClusterCounts> {
+        let is_local = self
+            .router
+            .shards_of(slices)
+            .iter()
+            .all(|it| it.read_handle(Freshness::Stale).is_some());
         let shards = if peers_can_count || is_local {
             self.gather_statistics(slices, &Read::counts(), |it| &mut it.statistics.shard).await?
         } else {
@@ -63,15 +72,15 @@ impl Router {
 
     /// Runs `read` on all shards. Sorts the results, and renumbers their shard ids from 0.
     async fn gather_statistics<T>(
-        &self,
+        self,
         slices: ShardMap,
         read: &Read<Vec<T>>,
         id_of: fn(&mut T) -> &mut ShardId,
     ) -> Result<Vec<T>> {
-        let allowance = self.base_route().round_trip_allowance();
+        let allowance = self.router.base_route().round_trip_allowance();
         let deadline = Instant::now() + STATISTICS_TIMEOUT + allowance;
         let shards = (slices, slices.shards().collect());
-        let gathered = self.gather(read, shards, Freshness::Stale, deadline).await?;
+        let gathered = self.router.gather(read, shards, Freshness::Stale, deadline).await?;
         for shard in &gathered.left {
             tracing::warn!(%shard, "no node returned statistics for the shard");
         }
@@ -87,25 +96,25 @@ impl Router {
     /// Brings the counts of local replicas up to date, waiting for at most [`COUNT_WAIT`]. Returns
     /// for each replica whether a quorum has confirmed that it has all acknowledged writes.
     pub(super) async fn refresh_counts(
-        &self,
+        self,
         handles: &[(ShardId, ReadHandle)],
         deadline: Instant,
     ) -> Vec<bool> {
         let now = Instant::now();
         let until = now + COUNT_WAIT.min(deadline.saturating_duration_since(now) / 2);
         let refreshed = handles.iter().map(async |(id, handle)| {
-            let Ok(shard) = self.shard_of_id(*id) else { return false };
+            let Ok(shard) = self.router.shard_of_id(*id) else { return false };
             let barrier = timeout_at(until, shard.prepare(handle, Freshness::Linearizable)).await;
             // After a timeout the scan continues, and a later request gets its result.
-            let _ = timeout_at(until, handle.count_documents(&self.scan_pacer)).await;
+            let _ = timeout_at(until, handle.count_documents(&self.router.scan_pacer)).await;
             matches!(barrier, Ok(Ok(())))
         });
         join_all(refreshed).await
     }
 
     /// Returns the statistics of a local replica.
-    pub(super) fn statistics_of(&self, id: ShardId, handle: &ReadHandle) -> Result<CountedShard> {
-        let status = self.shard_of_id(id)?.status()?;
+    pub(super) fn statistics_of(self, id: ShardId, handle: &ReadHandle) -> Result<CountedShard> {
+        let status = self.router.shard_of_id(id)?.status()?;
         let count = handle.document_count();
         let statistics = ShardStatistics {
             shard: status.id,
@@ -120,9 +129,9 @@ impl Router {
         Ok(CountedShard { statistics, is_exact: count.is_exact })
     }
 
-    /// Like [`Router::figures`], but counts the keys of idle shards. `peers_can_count` is false while
+    /// Like [`Statistics::figures`], but counts the keys of idle shards. `peers_can_count` is false while
     /// the cluster version allows nodes that would reject the request.
-    pub async fn counts(&self, peers_can_count: bool) -> Result<ClusterCounts> {
-        self.across_switches(|slices| self.counts_in(slices, peers_can_count)).await
+    pub async fn counts(self, peers_can_count: bool) -> Result<ClusterCounts> {
+        self.router.across_switches(|slices| self.counts_in(slices, peers_can_count)).await
     }
 }

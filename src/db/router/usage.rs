@@ -12,30 +12,36 @@ use super::typed_read::Read;
 use super::{Freshness, Router};
 use crate::shard::usage::{UsageQuery, UsageReport};
 
-impl Router {
+/// Reports the usage of folders and tenants.
+#[derive(Clone, Copy)]
+pub struct UsageReports<'a> {
+    pub(super) router: &'a Router,
+}
+
+impl<'a> UsageReports<'a> {
     /// Runs `query` on one current replica of every shard.
-    async fn usage_reports(
-        &self,
-        query: UsageQuery,
-        deadline: Instant,
-    ) -> Result<Vec<UsageReport>> {
+    async fn usage_reports(self, query: UsageQuery, deadline: Instant) -> Result<Vec<UsageReport>> {
         let read = &Read::usage(query);
-        self.across_switches(|slices| async move {
-            let shards = (slices, slices.shards().collect());
-            self.gather(read, shards, Freshness::Linearizable, deadline).await?.into_complete()
-        })
-        .await
+        self.router
+            .across_switches(|slices| async move {
+                let shards = (slices, slices.shards().collect());
+                self.router
+                    .gather(read, shards, Freshness::Linearizable, deadline)
+                    .await?
+                    .into_complete()
+            })
+            .await
     }
 
     /// Measures the keys with `prefix`, and lists the `limit` largest folders. Needs
     /// `Capability::Usage`.
     pub fn folder_usage(
-        &self,
+        self,
         prefix: String,
         delimiter: u8,
         limit: usize,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<UsageReport>> {
+    ) -> BoxFuture<'a, Result<UsageReport>> {
         Box::pin(async move {
             let mut query = UsageQuery { prefix, delimiter, candidates: Vec::new() };
             let mut report = UsageReport::default();

@@ -26,7 +26,7 @@ impl Handler<'_> {
         let limit = limit(request.limit)?;
         let kinds = kinds(&request.kinds)?;
 
-        let mut list = self.member("events")?.node()?.list_events(&kinds).await?;
+        let mut list = self.member("events")?.node()?.event_log.list_events(&kinds).await?;
         list.events.retain(|event| event.time_ms >= request.since_ms);
 
         // An admin needs a current user list, which a node without a quorum may lack.

@@ -39,7 +39,7 @@ impl Handler<'_> {
 
         if response.etcd_mode && request.revisions {
             let deadline = Call::new(self.caller.clone(), &self.headers, api.limits()).deadline;
-            let read = api.router(granted).etcd_revisions(Freshness::Linearizable, deadline);
+            let read = api.router(granted).etcd().etcd_revisions(Freshness::Linearizable, deadline);
             let bounds = Box::pin(read).await.map_err(native_error)?;
             response.revision = bounds.current;
             response.compacted_revision = bounds.compacted.unwrap_or(0);
@@ -68,7 +68,7 @@ impl Handler<'_> {
 
         let deadline = Call::new(self.caller.clone(), &self.headers, api.limits()).deadline;
         self.memory.reserve_response(PAGE_BYTES, deadline).await?;
-        let bounds = Box::pin(router.etcd_revisions(Freshness::Linearizable, deadline));
+        let bounds = Box::pin(router.etcd().etcd_revisions(Freshness::Linearizable, deadline));
         let bounds = bounds.await.map_err(native_error)?;
         let (revision, page) =
             Box::pin(query.send(router, deadline)).await.map_err(native_error)?;

@@ -87,7 +87,7 @@ impl Handler<'_> {
             Call::new(self.caller.clone(), &self.headers, self.admin.api.limits()).deadline;
         let attribution = self.admin.api.attribution(&self.caller)?;
         let router = self.admin.api.router(granted).attributed(attribution);
-        let page = router.revoke_leases_of(&owner, from, dry_run, deadline).await?;
+        let page = router.leases().revoke_leases_of(&owner, from, dry_run, deadline).await?;
         describe_change(format!("dry_run {dry_run}, leases {}", page.leases));
 
         let response = RevokeLeasesResponse {
@@ -123,7 +123,7 @@ pub(super) async fn collect_cluster_health(
         pending_split::describe(node),
         split::describe(node, &state),
         OptionFuture::from(request.recommend_shards.then(|| pending_split::recommend(node))),
-        OptionFuture::from(request.all_links.then(|| node.collect_links())),
+        OptionFuture::from(request.all_links.then(|| node.health.collect_links())),
         OptionFuture::from(request.check_lag.then(|| Box::pin(member.lag_surveyor().survey(node)))),
     )
     .await;
@@ -132,7 +132,7 @@ pub(super) async fn collect_cluster_health(
     response.recommendation = recommendation.flatten();
 
     let mut links = links.unwrap_or_default();
-    links.insert(node.name().0.clone(), node.describe_links());
+    links.insert(node.name().0.clone(), node.health.describe_links());
     for health in &mut response.nodes {
         health.links = links.remove(&health.id).unwrap_or_default();
     }
@@ -164,11 +164,11 @@ fn describe_health(member: &Member, node: &Node, state: &ClusterState) -> GetClu
         health.id.clone_from(&name.0);
         health.reachable = member.is_up(name);
         health.cordoned = state.is_cordoned(name);
-        health.no_replica_reason = node.why_no_replica(name).unwrap_or_default();
+        health.no_replica_reason = node.splits.why_no_replica(name).unwrap_or_default();
         state.etcd_url(name).unwrap_or_default().clone_into(&mut health.etcd_url);
         health.disk_full = name == node.name() && node.settings().room.rejects_writes();
 
-        let Some(report) = node.health_of(name) else { return health };
+        let Some(report) = node.health.health_of(name) else { return health };
         health.sync_seconds = Some(report.sample.sync_latency.as_secs_f64());
         health.apply_delay_seconds = Some(report.sample.apply_delay.as_secs_f64());
         health.scheduling_delay_seconds = Some(report.sample.scheduling_delay.as_secs_f64());

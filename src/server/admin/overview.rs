@@ -111,7 +111,7 @@ impl AdminApi {
         for _ in 0..MEASURE_ATTEMPTS {
             let count = router.shard_count();
             let mut shards = self.cluster().shards();
-            let figures = router.figures().await;
+            let figures = router.statistics().figures().await;
 
             // Only a member's listing is known to cover all shards.
             let differs = self.cluster().as_member().is_some() && shards.len() != count as usize;

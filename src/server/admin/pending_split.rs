@@ -22,7 +22,7 @@ const POSTPONEMENT_SECONDS_MAX: u32 = 366 * 86_400;
 
 /// Returns the automatic split that the cluster is heading for, if there is one.
 pub(super) async fn describe(node: &Node) -> Option<PendingSplit> {
-    let pending = node.pending_split().await?;
+    let pending = node.splits.pending_split().await?;
 
     let mut message = PendingSplit {
         postponed: pending.is_postponed,
@@ -43,7 +43,7 @@ pub(super) async fn describe(node: &Node) -> Option<PendingSplit> {
 
 /// Returns a shard count that would serve the observed requests better, if there is one.
 pub(super) async fn recommend(node: &Node) -> Option<ShardRecommendation> {
-    let recommendation = node.shard_recommendation().await?;
+    let recommendation = node.splits.shard_recommendation().await?;
 
     let message =
         ShardRecommendation { shards: recommendation.shards, reason: recommendation.reason };
@@ -66,7 +66,7 @@ async fn assess(member: &Member, prediction: &SplitPrediction) -> Result<Predict
         planned.clone().begin_resharding(layout, &reached).map(drop).map_err(rejected);
 
     if matches!(planned.begin_resharding(layout, &all), Ok(true)) {
-        let (needs, space) = node.disk_needs(&planned, prediction).await;
+        let (needs, space) = node.splits.disk_needs(&planned, prediction).await;
         response.disks = needs.into_iter().map(describe_disk).collect();
         response.effects = layout.split_effects().map(str::to_owned).into();
         outcome = outcome.and(space);
@@ -118,7 +118,7 @@ impl Handler<'_> {
         let key_groups = key_group_rule::decode(request.key_groups.as_ref())?;
         let request = SplitRequest { shards: request.shards, key_groups };
         let member = self.member("splits")?;
-        let prediction = member.node()?.predict_split(request).await?;
+        let prediction = member.node()?.splits.predict_split(request).await?;
 
         let mut response = assess(member, &prediction).await?;
         response.key_groups = prediction.layout.key_groups.map(key_group_rule::encode);

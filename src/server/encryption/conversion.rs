@@ -89,7 +89,7 @@ async fn convert(
                     // A file with an unreadable sector blocks the conversion until it is replaced.
                     let is_suspect = error.kind() != io::ErrorKind::StorageFull;
                     if let Some(node) = cluster.node().filter(|_| is_suspect) {
-                        node.suspect_corruption(&|_| true);
+                        node.corruption.suspect_corruption(&|_| true);
                     }
                 }
                 progress.send_replace(Progress::Failing(error.to_string()));

@@ -130,7 +130,7 @@ fn watch_retired_logs(metrics: &Metrics, components: &Arc<Components>) {
     let retained = int_gauge(metrics, "kvstore_retired_log_bytes", help);
     let source = Arc::clone(components);
     metrics.on_scrape(Box::new(move || {
-        let bytes = source.node().map_or(0, |node| node.retired_log_bytes());
+        let bytes = source.node().map_or(0, |node| node.retired_logs.retired_log_bytes());
         retained.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }));
 }

@@ -254,7 +254,7 @@ impl Monitor {
         (self.secrets)(&mut signals);
 
         let Some(node) = self.components.node() else { return (signals, 0) };
-        signals.damaged = node.damage();
+        signals.damaged = node.corruption.damage();
         signals.disk_rejects_writes = node.settings().room.rejects_writes();
         let Some(state) = node.meta().state().filter(|state| !state.has_gone(node.name())) else {
             return (signals, 0);
@@ -262,7 +262,7 @@ impl Monitor {
 
         signals.resharding_stall = node.resharding_stall().map(|stall| stall.cause);
 
-        let tenants = node.tenant_counts();
+        let tenants = node.tenants.tenant_counts();
         signals.filling_tenants = tenants.filling;
         signals.full_tenants = tenants.full;
 
@@ -278,8 +278,8 @@ impl Monitor {
         }
         self.leaderless.retain_persistent(&mut signals.leaderless, now);
 
-        let is_severed = |peer: &NodeName| node.is_severed_from(peer);
-        signals.bad_links = self.bad_links.sample(&node.links(), is_severed, now);
+        let is_severed = |peer: &NodeName| node.health.is_severed_from(peer);
+        signals.bad_links = self.bad_links.sample(&node.health.links(), is_severed, now);
 
         let peers = state.members.keys().filter(|name| *name != node.name() && is_up(name));
         let delivered = peers.map(|peer| (peer.clone(), self.components.delivered_bytes(peer)));

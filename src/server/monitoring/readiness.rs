@@ -72,7 +72,7 @@ pub fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     let meta = node.replica(GroupId::META).map(|replica| replica_health(&replica));
     let meta = meta.map(|health| (META.to_owned(), health));
 
-    let damaged = state.serving().filter(|(id, _)| node.does_without(GroupId(id.0)));
+    let damaged = state.serving().filter(|(id, _)| node.corruption.does_without(GroupId(id.0)));
     let damaged = damaged.map(|(id, _)| {
         let health = ComponentHealth::new(Status::Down);
         (

@@ -104,7 +104,7 @@ fn term(cluster: &Cluster, group: GroupId) -> u64 {
 }
 
 fn link_state(cluster: &Cluster, from: NodeIndex, to: NodeIndex) -> LinkState {
-    cluster.running(from).expect("it runs").node.links()[cluster.name(to)].state
+    cluster.running(from).expect("it runs").node.health.links()[cluster.name(to)].state
 }
 
 fn set_round_trip(cluster: &Cluster, links: &[[NodeIndex; 2]], round_trip_ms: u64) {
@@ -258,7 +258,7 @@ fn leaders_stay_when_all_links_are_long() {
         Load::new(&[0, 1], 10, 200).during(client, check_leaders_stay(cluster, 20)).await?;
 
         for (_, running) in cluster.all_running() {
-            for link in running.node.links().values() {
+            for link in running.node.health.links().values() {
                 assert_eq!(link.state, LinkState::Up);
                 assert_eq!(link.round_trip.map(|it| it.as_millis() / 20), Some(15));
             }

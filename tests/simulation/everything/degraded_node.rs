@@ -54,7 +54,7 @@ async fn while_degraded(deployment: &Deployment, fault: GrayFault, work: impl As
     let victim = deployment.services(VICTIM).node;
     let scenario = Box::pin(async {
         sleep(PATIENCE).await;
-        wait("the node is degraded", || victim.degradation().is_some()).await;
+        wait("the node is degraded", || victim.health.degradation().is_some()).await;
         sleep(PATIENCE / 2).await;
         work().await;
     });
@@ -188,7 +188,8 @@ fn user_changes_and_checks_do_not_wait_for_a_degraded_node() {
     for_each_fault(3, 1, async |deployment, fault| {
         let node = deployment.services(1).node;
         while_degraded(deployment, fault, async || {
-            let change = node.change_users(|users| users.set_role("auditor", Role::default()));
+            let change =
+                node.users.change_users(|users| users.set_role("auditor", Role::default()));
             let ((), pending) = promptly("a change of the users", Box::pin(change)).await;
             assert!(pending.iter().all(|name| name == deployment.cluster.name(VICTIM)));
 

@@ -106,7 +106,7 @@ impl Deployment {
     fn start_services(&self, index: NodeIndex, node: &Arc<Node>) {
         let preference =
             SplitPreference { manual: self.manual_split.get().is_some(), key_groups: None };
-        node.set_split_policy(SplitPolicy { preference, ..SplitPolicy::default() });
+        node.splits.set_split_policy(SplitPolicy { preference, ..SplitPolicy::default() });
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
         let shards = node.routes().iter().map(shard).collect();
         let router = Router::with_slices(shards, self.cluster.shape.groups);

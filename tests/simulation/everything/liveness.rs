@@ -85,7 +85,7 @@ impl Operator<'_> {
 /// Checks that no node is degraded, and that the meta group tolerates a failure.
 pub(super) fn check_healthy(cluster: &Cluster) -> Check {
     for (index, running) in cluster.all_running() {
-        if let Some(reason) = running.node.degradation() {
+        if let Some(reason) = running.node.health.degradation() {
             return Err(format!("node {index} is degraded, because {reason}"));
         }
         if running.find_replica(GroupId::META).is_none_or(|meta| meta.voters().len() < 3) {
@@ -147,7 +147,8 @@ async fn check_serving(client: &Client<'_>, fault: GrayFault, victims: &[NodeInd
     try_join_all(healthy_nodes(cluster, victims).into_iter().map(|it| probe(client, it))).await?;
 
     for &victim in victims {
-        let reported = cluster.running(victim).and_then(|running| running.node.degradation());
+        let reported =
+            cluster.running(victim).and_then(|running| running.node.health.degradation());
         if reported != Some(fault.degradation()) || leaders(cluster).contains(&victim) {
             return Err(format!("it reports {reported:?}; leaders are {:?}", leaders(cluster)));
         }

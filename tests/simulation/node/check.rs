@@ -124,7 +124,7 @@ async fn wait_until_replaced(cluster: &Cluster, old: ReplicaId) {
 }
 
 async fn assert_all_consistent(cluster: &Cluster, coordinator: NodeIndex) {
-    let reports = node(cluster, coordinator).check_consistency().await.expect("it starts");
+    let reports = node(cluster, coordinator).checker.check_consistency().await.expect("it starts");
     assert_eq!(reports.len(), cluster.state().expect("a state").serving().count() + 1);
     assert!(reports.iter().all(|it| it.verdict == Verdict::Consistent), "{reports:#?}");
 }
@@ -202,7 +202,7 @@ fn corrupt_replica_is_replaced() {
         wait_until_replaced(&cluster, old).await;
         assert!(has_set_aside(&cluster, victim));
         assert_all_consistent(&cluster, 0).await;
-        let damage = node(&cluster, victim).damage();
+        let damage = node(&cluster, victim).corruption.damage();
         assert!(damage.iter().all(|line| line.contains("was set aside")), "{damage:?}");
         cluster.end().await;
     });
@@ -263,8 +263,9 @@ fn corrupt_replica_is_kept_if_the_others_have_undetected_corruption() {
         (0..3).for_each(|index| corrupt(&cluster, index));
 
         let replica = cluster.running(1).expect("up").replica(GROUP).id();
-        node(&cluster, 1).record_corruption(GROUP, replica, "a failed read".to_owned());
-        let is_explained = || node(&cluster, 1).damage()[0].contains("known to be intact");
+        node(&cluster, 1).corruption.record_corruption(GROUP, replica, "a failed read".to_owned());
+        let is_explained =
+            || node(&cluster, 1).corruption.damage()[0].contains("known to be intact");
         wait("the status explains why the replica stays", is_explained).await;
 
         assert_eq!(replica_ids(&cluster, GROUP), before);
@@ -324,7 +325,7 @@ fn single_node_reports_corruption_and_keeps_its_replica() {
         assert_eq!(report.verdict, Verdict::Corrupt, "{report:#?}");
         sleep(PATIENCE).await;
         assert_eq!(replica_ids(&cluster, GROUP), before);
-        let damage = node(&cluster, 0).damage();
+        let damage = node(&cluster, 0).corruption.damage();
         assert!(damage.len() == 1 && damage[0].contains(".sst"), "{damage:?}");
         cluster.end().await;
     });
@@ -391,7 +392,7 @@ fn rate_limits_a_check_and_writes_continue_meanwhile() {
     for_seeds(1, async |seed| {
         let cluster = founded(Shape { large_memtables: true, ..shape() }, seed).await;
         let (slow, rate) = (node(&cluster, 1), 500);
-        slow.set_check_rate(rate);
+        slow.checker.set_check_rate(rate);
         let (load, started) = (load(&cluster), Instant::now());
         let report = node(&cluster, 0).check_group(GROUP).await;
         assert_eq!(report.verdict, Verdict::Consistent, "{report:#?}");
@@ -414,7 +415,9 @@ fn schedule_waits_after_a_start_and_survives_restarts() {
         cluster.each_start(|_, node| {
             let node = Arc::clone(node);
             tokio::spawn(async move {
-                node.stopping().run_until_cancelled(node.check_on_schedule(INTERVAL, DELAY)).await;
+                node.stopping()
+                    .run_until_cancelled(node.checker.check_on_schedule(INTERVAL, DELAY))
+                    .await;
             });
         });
         cluster.start_all().await.expect("empty disks that work");
@@ -447,7 +450,7 @@ fn crashes_moves_and_the_split_cause_no_false_mismatch() {
         let (load, coordinator) = (load(&cluster), node(&cluster, 0));
         let checks = tokio::spawn(async move {
             loop {
-                for report in coordinator.check_consistency().await.expect("it starts") {
+                for report in coordinator.checker.check_consistency().await.expect("it starts") {
                     let verdict = report.verdict;
                     let is_harmless =
                         matches!(verdict, Verdict::Consistent | Verdict::Inconclusive);

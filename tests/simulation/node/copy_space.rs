@@ -41,7 +41,7 @@ async fn unsplit(shape: Shape, reserve_bytes: u64) -> Arc<Cluster> {
     cluster.disk_free_min.store(reserve_bytes, Ordering::SeqCst);
     cluster.each_start(|_, node| {
         let grace_period = Duration::from_hours(1);
-        node.set_split_policy(SplitPolicy { grace_period, ..SplitPolicy::default() });
+        node.splits.set_split_policy(SplitPolicy { grace_period, ..SplitPolicy::default() });
     });
     cluster.start_all().await.expect("empty disks that work");
     wait("the version is decided", || cluster.state().is_some_and(|it| it.version >= 5)).await;
@@ -77,9 +77,9 @@ async fn begin(cluster: &Cluster, layout: ShardLayout) {
 async fn estimate(cluster: &Cluster, key_groups: Option<KeyGroups>) -> Vec<u64> {
     let node = node(cluster);
     let request = SplitRequest { shards: Some(SHARDS), key_groups };
-    let prediction = node.predict_split(request).await.expect("a prediction");
+    let prediction = node.splits.predict_split(request).await.expect("a prediction");
 
-    let (needs, _) = node.disk_needs(&plan(cluster, prediction.layout), &prediction).await;
+    let (needs, _) = node.splits.disk_needs(&plan(cluster, prediction.layout), &prediction).await;
     let need = |index| needs.iter().find(|it| it.node == *cluster.name(index)).expect("a member");
     cluster.present().into_iter().map(|index| need(index).needed_bytes).collect()
 }
@@ -144,11 +144,15 @@ fn only_the_node_of_a_large_key_group_needs_space_for_it() {
         assert_eq!(large.len(), 1, "{needed:?}");
 
         cluster.set_spare_space(RESERVE_BYTES + 400_000);
-        let error = node(&cluster).check_split_space(&planned).await.expect_err("no space");
+        let error = node(&cluster).splits.check_split_space(&planned).await.expect_err("no space");
         assert!(error.message().contains(&format!("node {} needs", cluster.name(large[0]))));
 
         cluster.set_disk_full(large[0], false);
-        node(&cluster).check_split_space(&planned).await.expect("the other nodes store little");
+        node(&cluster)
+            .splits
+            .check_split_space(&planned)
+            .await
+            .expect("the other nodes store little");
         cluster.end().await;
     });
 }

@@ -125,7 +125,7 @@ impl Scenario {
 
         let node = self.node(0);
         for name in keys() {
-            let change = node.change_users(|users| users.set_role(&name, Role::default()));
+            let change = node.users.change_users(|users| users.set_role(&name, Role::default()));
             Box::pin(change).await.expect("a majority is up");
         }
         sleep(PATIENCE).await;

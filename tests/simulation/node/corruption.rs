@@ -62,7 +62,7 @@ fn corrupt_replica_is_replaced_despite_crashes() {
             let others = replicas(&cluster, NODE);
             let gone: Vec<_> = before.iter().filter(|it| !others.contains(it)).collect();
             let [&(group, old)] = gone[..] else { panic!("{}: {gone:?}", file.display()) };
-            let told = cluster.running(NODE).expect("up").node.damage();
+            let told = cluster.running(NODE).expect("up").node.corruption.damage();
             assert!(told[0].contains(&*file.to_string_lossy()), "{told:?}");
 
             sleep(Duration::from_millis(random.random_range(0..3_000))).await;

@@ -78,7 +78,7 @@ fn follower_with_a_small_disk_falls_behind_and_is_rebuilt_after_deletes() {
         leader.state().engine().compact(KeyRange::ALL).expect("compacted");
         sleep(Duration::from_secs(30)).await;
 
-        wait("the follower is healthy", || small.node.degradation().is_none()).await;
+        wait("the follower is healthy", || small.node.health.degradation().is_none()).await;
         assert_eq!(cluster.check_converged(), Ok(()));
         assert_ne!(small.replica(GROUP).id(), original);
         assert_eq!(small.replica(GROUP).state().applied(), leader.state().applied());
@@ -92,7 +92,10 @@ fn full_quorum_stops_puts_but_not_deletes_or_expiry() {
     simulate(1, async || {
         let cluster = led_by_first(1).await;
         let leader = cluster.running(0).expect("up").node;
-        wait("the nodes report their health", || leader.health_of(cluster.name(1)).is_some()).await;
+        wait("the nodes report their health", || {
+            leader.health.health_of(cluster.name(1)).is_some()
+        })
+        .await;
         leader.settings().room.note_full_peer(cluster.name(2));
         put(&cluster, 1, 2).await;
 

@@ -349,7 +349,7 @@ fn move_does_not_replace_a_healthy_replica_with_a_copy_of_a_corrupt_leader() {
 fn move_ends_despite_a_stopped_voter_and_a_low_check_rate() {
     assert_ends_with(RIGHT, &Shape { founders: 5, groups: 1, ..two_shards() }, async |it| {
         for (_, running) in it.cluster.all_running() {
-            running.node.set_check_rate(1);
+            running.node.checker.set_check_rate(1);
         }
         let leaving = it.follower();
         let mut holders = it.cluster.holders(it.source).into_iter();

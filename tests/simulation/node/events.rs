@@ -26,7 +26,7 @@ async fn wait_until_replicated(cluster: &Cluster) {
 
 /// Returns the texts of the events of `kind`, and the warnings.
 async fn list(cluster: &Cluster, index: usize, kind: EventKind) -> (Vec<String>, String) {
-    let list = node(cluster, index).list_events(&[kind]).await.expect("a member");
+    let list = node(cluster, index).event_log.list_events(&[kind]).await.expect("a member");
     (list.events.into_iter().map(|event| event.text).collect(), list.warnings.join("; "))
 }
 

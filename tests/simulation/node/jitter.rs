@@ -83,7 +83,7 @@ fn lose_packets(cluster: &Cluster, links: &[Link], percent: u32) {
 /// Returns the links among the first three nodes that raise the `bad_link` alarm.
 fn bad_links(cluster: &Cluster) -> Vec<Link> {
     let is_bad = |&(from, to): &Link| {
-        let links = cluster.running(from).expect("up").node.links();
+        let links = cluster.running(from).expect("up").node.health.links();
         matches!(links[cluster.name(to)].state, LinkState::Slow | LinkState::Flapping)
     };
     ALL_LINKS.into_iter().filter(is_bad).collect()

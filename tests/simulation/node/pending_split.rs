@@ -30,7 +30,8 @@ async fn outgrown(seed: u64) -> Arc<Cluster> {
     let cluster =
         Cluster::new(Shape { founders: 4, groups: CHILDREN, whole: true, ..shape() }, seed);
     cluster.each_start(|_, node| {
-        node.set_split_policy(SplitPolicy { grace_period: GRACE_PERIOD, ..SplitPolicy::default() });
+        node.splits
+            .set_split_policy(SplitPolicy { grace_period: GRACE_PERIOD, ..SplitPolicy::default() });
     });
     cluster.start_all().await.expect("empty disks that work");
     sleep(Duration::from_secs(6)).await;
@@ -38,7 +39,7 @@ async fn outgrown(seed: u64) -> Arc<Cluster> {
 }
 
 async fn countdown(cluster: &Cluster, index: usize) -> Countdown {
-    node(cluster, index).pending_split().await.expect("a split is pending").countdown
+    node(cluster, index).splits.pending_split().await.expect("a split is pending").countdown
 }
 
 /// Checks that all nodes predict the same start of the split, and returns it.
@@ -124,7 +125,8 @@ fn every_node_predicts_the_sizes_that_the_split_produces() {
         let key_groups = Some(KeyGroups { delimiter: '/', segments: 1 });
         let grouped = SplitRequest { shards: None, key_groups };
         for index in 0..4 {
-            let prediction = node(&cluster, index).predict_split(grouped).await.expect("allowed");
+            let prediction =
+                node(&cluster, index).splits.predict_split(grouped).await.expect("allowed");
             assert!(
                 prediction.skew_warning().is_some_and(|it| it.contains("100 %")),
                 "{prediction:?}"
@@ -132,7 +134,7 @@ fn every_node_predicts_the_sizes_that_the_split_produces() {
         }
 
         let prediction =
-            node(&cluster, 0).predict_split(SplitRequest::default()).await.expect("allowed");
+            node(&cluster, 0).splits.predict_split(SplitRequest::default()).await.expect("allowed");
         assert!(prediction.is_exact && prediction.skew_warning().is_none(), "{prediction:?}");
         sleep(GRACE_PERIOD).await;
         wait("the split ends", || cluster.state().is_some_and(|state| state.whole.is_none())).await;

@@ -21,7 +21,7 @@ fn change_of_users_reaches_every_node_at_once() {
             wait("all know their users", || (0..3).all(|node| users(node).is_some())).await;
             for (asked, name) in [(0, "ada"), (1, "bob"), (2, "eve")] {
                 let node = cluster.running(asked).expect("it runs").node;
-                let changed = node.change_users(|users| {
+                let changed = node.users.change_users(|users| {
                     users.set_user(name, UserChange::default(), ChangeRecord::default(), false)
                 });
                 let began = Instant::now();
@@ -41,13 +41,13 @@ fn node_that_misses_a_change_is_named_and_stops_trusting_its_users() {
     simulate(1, async || {
         let cluster = led_by_first(1).await;
         let node = |index| cluster.running(index).expect("it runs").node;
-        let trusts = |index| node(index).trusts_users();
+        let trusts = |index| node(index).users.trusts_users();
         wait("all confirm their users", || (0..3).all(trusts)).await;
         cluster.network.isolate(2);
         let isolated = Instant::now();
         wait("the others have a leader", || (0..2).any(|it| node(it).meta().is_led_here())).await;
         let first = node(0);
-        let changed = first.change_users(|users| {
+        let changed = first.users.change_users(|users| {
             users.set_user("ada", UserChange::default(), ChangeRecord::default(), false)
         });
         let ((), pending) = changed.await.expect("two of three are a quorum");

@@ -37,7 +37,7 @@ async fn range_is_deleted_from_all_shards_in_small_commands() {
     bench.batch_put(entries("a/", 0..7_000)).await.expect("stored");
     bench.batch_put(entries("b/", 0..3)).await.expect("stored");
     let commands = async || {
-        let figures = bench.router.figures().await.expect("they are here");
+        let figures = bench.router.statistics().figures().await.expect("they are here");
         figures.into_iter().map(|figures| figures.writes).collect::<Vec<_>>()
     };
     let before = commands().await;
@@ -59,7 +59,10 @@ async fn below_cluster_version_3_each_key_has_its_own_command() {
     let deleted =
         bench.router.delete_range_with(below("a/"), DeleteCommands::OneKey, &progress, deadline());
     assert_eq!(deleted.await.expect("done"), 1_100);
-    assert_eq!(bench.router.figures().await.expect("they are here")[0].writes, 2 + 1_100);
+    assert_eq!(
+        bench.router.statistics().figures().await.expect("they are here")[0].writes,
+        2 + 1_100
+    );
     assert_eq!(left(&bench.router, "").await, ["b"]);
 }
 

@@ -156,8 +156,11 @@ fn cluster_adopts_the_catalog_of_a_recovered_shard() {
         // A node without a replica of the shard can measure and purge its history.
         let remote = nodes.router(nodes.node_without_replica(ShardId(1)));
         write(&remote, &outdated[0]).await;
-        assert!(remote.history_sizes(&[ID], within(PATIENCE)).await[&ID] > 0);
-        assert_eq!(remote.purge_key(&outdated[0], within(PATIENCE)).await.expect("purged"), 1);
+        assert!(remote.key_history().history_sizes(&[ID], within(PATIENCE)).await[&ID] > 0);
+        assert_eq!(
+            remote.key_history().purge_key(&outdated[0], within(PATIENCE)).await.expect("purged"),
+            1
+        );
 
         drop(remote);
         nodes.cluster.end().await;
@@ -188,7 +191,7 @@ fn policy_that_is_created_during_a_resharding_covers_all_keys() {
         let purges = async {
             while router.shard_count() == 2 {
                 write(&router, &keys[0]).await;
-                let purged = router.purge_key(&keys[0], within(PATIENCE)).await;
+                let purged = router.key_history().purge_key(&keys[0], within(PATIENCE)).await;
                 assert_eq!(purged.expect("purged"), 1);
             }
         };

@@ -73,7 +73,7 @@ async fn build_time(request: impl AsyncFn(&Nodes, &Metrics)) -> Duration {
     // Let the writes above expire as activity.
     let leader = nodes.cluster.running(nodes.leader(ShardId(0))).expect("up");
     let unused = Metrics::default();
-    wait("the leader is idle", || !leader.node.has_active_clients(&unused)).await;
+    wait("the leader is idle", || !leader.node.activity.has_active_clients(&unused)).await;
     drop(leader);
 
     let metrics = start_build(&nodes).await;

@@ -294,7 +294,8 @@ fn invalid_statistics_responses_are_rejected() {
             nodes.take_requests();
             let router = nodes.router(2);
             let shards = async || {
-                let figures = router.figures().await.expect("the node has joined its cluster");
+                let figures =
+                    router.statistics().figures().await.expect("the node has joined its cluster");
                 figures.iter().map(|figures| figures.shard).collect::<Vec<_>>()
             };
             assert!(shards().await.into_iter().eq(nodes.shards()));

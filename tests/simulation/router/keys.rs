@@ -64,7 +64,7 @@ async fn key_lives_in_its_shard_and_only_there() {
         }
     }
     assert_eq!(found, 100);
-    let figures = bench.router.figures().await.expect("is open");
+    let figures = bench.router.statistics().figures().await.expect("is open");
     assert_eq!(figures.iter().map(|figures| figures.keys).sum::<u64>(), 100);
     assert_eq!(figures.iter().map(|figures| figures.writes).sum::<u64>(), 100);
     assert!(figures.iter().enumerate().all(|(id, figures)| figures.shard.0 as usize == id));

@@ -52,6 +52,7 @@ impl Scenario {
     async fn grant(&self, node: usize, ttl: u32, request_id: &str) -> LeaseId {
         let (ttl, id) = (TtlSeconds::new(ttl).expect("positive"), RequestId::new(request_id));
         self.router(node)
+            .leases()
             .grant_lease(ttl, "", LeaseLimit::new(true), id, within(PATIENCE))
             .await
             .expect("granted")
@@ -63,7 +64,8 @@ impl Scenario {
         let grant = async |number: usize| {
             let request_id = RequestId::new(&format!("{owner}-{count}-{number}"));
             let router = self.router(number % 3);
-            let granted = router.grant_lease(ttl, owner, limit, request_id, within(PATIENCE)).await;
+            let granted =
+                router.leases().grant_lease(ttl, owner, limit, request_id, within(PATIENCE)).await;
             granted.inspect_err(|error| assert_eq!(error.reason(), Reason::LimitExceeded)).ok()
         };
         join_all((0..count).map(grant)).await.into_iter().flatten().collect()
@@ -74,8 +76,11 @@ impl Scenario {
         let mut counts = Vec::new();
         let mut next = Some(LeaseId::MIN);
         while let Some(from) = next {
-            let page =
-                self.router(1).revoke_leases_of(owner, from, dry_run, within(PATIENCE)).await;
+            let page = self
+                .router(1)
+                .leases()
+                .revoke_leases_of(owner, from, dry_run, within(PATIENCE))
+                .await;
             let page = page.expect("revokes");
             counts.push(page.leases);
             next = page.next;
@@ -105,12 +110,17 @@ impl Scenario {
     }
 
     async fn renew(&self, id: LeaseId) -> bool {
-        let ended = self.router(0).renew_leases(&[id], &LeaseUser::Any, within(PATIENCE)).await;
+        let ended =
+            self.router(0).leases().renew_leases(&[id], &LeaseUser::Any, within(PATIENCE)).await;
         ended.expect("renews").is_empty()
     }
 
     async fn revoke(&self, id: LeaseId) -> bool {
-        self.router(1).revoke_lease(id, &LeaseUser::Any, within(PATIENCE)).await.expect("revokes")
+        self.router(1)
+            .leases()
+            .revoke_lease(id, &LeaseUser::Any, within(PATIENCE))
+            .await
+            .expect("revokes")
     }
 
     async fn count(&self) -> usize {
@@ -184,7 +194,7 @@ fn revocation_removes_all_keys_and_retries_keep_their_outcomes() {
     Scenario::run(&spread(), async |it| {
         let id = it.lease_with_keys(600).await;
         assert_eq!(
-            it.router(2).lease_keys(id, within(PATIENCE)).await.expect("reads").keys,
+            it.router(2).leases().lease_keys(id, within(PATIENCE)).await.expect("reads").keys,
             keys()
         );
         assert!(it.revoke(id).await);
@@ -267,7 +277,11 @@ fn calls_that_race_with_the_split_never_report_a_live_lease_as_ended() {
                 if number == 0 {
                     assert!(it.renew(id).await);
                 } else if number == 1 {
-                    let found = it.router(0).get_lease(id, &LeaseUser::Any, within(PATIENCE)).await;
+                    let found = it
+                        .router(0)
+                        .leases()
+                        .get_lease(id, &LeaseUser::Any, within(PATIENCE))
+                        .await;
                     found.expect("the lease is live");
                 } else {
                     match it.attach(std::slice::from_ref(&key), id, None).await {
@@ -293,8 +307,9 @@ fn lease_gets_its_grace_period_after_a_restore_that_is_faster_than_a_tick() {
             let router = it.router(0);
             let id = LeaseId::MIN;
             let home = router.shard_of_id(router.slices().home_of(id)).expect("exists");
-            let is_live =
-                async || router.get_lease(id, &LeaseUser::Any, within(PATIENCE)).await.is_ok();
+            let is_live = async || {
+                router.leases().get_lease(id, &LeaseUser::Any, within(PATIENCE)).await.is_ok()
+            };
             sleep(Duration::from_millis(20_010)).await;
 
             let attempt = 1 << 40;

@@ -74,7 +74,7 @@ async fn remove(router: &Router, key: Key) {
 
 fn counts(cluster: &Cluster) -> TenantCounts {
     let coordinator = cluster.leader(GroupId::META).and_then(|index| cluster.running(index));
-    coordinator.map_or_default(|running| running.node.tenant_counts())
+    coordinator.map_or_default(|running| running.node.tenants.tenant_counts())
 }
 
 #[test]

@@ -434,7 +434,7 @@ fn statistics_come_from_another_replica_if_the_first_stalls() {
         let (nodes, _, stranger) = begin(wide(), 1).await;
         let router = nodes.router(stranger);
         nodes.slow_down(Duration::from_secs(3));
-        let (figures, ()) = futures::join!(router.figures(), async {
+        let (figures, ()) = futures::join!(router.statistics().figures(), async {
             tokio::time::sleep(Duration::from_millis(500)).await;
             nodes.slow_down(Duration::ZERO);
         });
@@ -448,7 +448,8 @@ fn statistics_cover_all_shards_except_unserved_ones() {
     simulate(1, async || {
         let (nodes, _, stranger) = begin(wide(), 1).await;
         for node in nodes.all() {
-            let figures = nodes.router(node).figures().await.expect("the node has joined");
+            let figures =
+                nodes.router(node).statistics().figures().await.expect("the node has joined");
             let shards: Vec<_> = figures.iter().map(|figures| figures.shard).collect();
             assert_eq!(shards, nodes.shards().collect::<Vec<_>>(), "in order, each once");
             assert!(figures.iter().all(|figures| figures.replicas.len() == 3), "{figures:?}");
@@ -457,7 +458,8 @@ fn statistics_cover_all_shards_except_unserved_ones() {
             nodes.detach_replica(holder, SHARD);
         }
         let begun = Instant::now();
-        let figures = nodes.router(stranger).figures().await.expect("the node has joined");
+        let figures =
+            nodes.router(stranger).statistics().figures().await.expect("the node has joined");
         let mut shards = figures.iter().map(|figures| figures.shard);
         assert!(shards.by_ref().all(|shard| shard != SHARD));
         assert_eq!(figures.len(), nodes.shards().count() - 1);

@@ -174,7 +174,7 @@ fn reads_see_every_key_and_no_error() {
                     stale.await
                 },
                 router.snapshot(deadline),
-                router.counts(true),
+                router.statistics().counts(true),
             );
 
             assert!(one.expect("reads").is_some());
@@ -221,6 +221,7 @@ fn leases_stay_live_until_they_are_revoked() {
             let user = LeaseUser::Any;
             let ttl = TtlSeconds::new(60).expect("positive");
             let id = router
+                .leases()
                 .grant_lease(ttl, "", LeaseLimit::new(true), None, deadline)
                 .await
                 .expect("granted");
@@ -232,11 +233,24 @@ fn leases_stay_live_until_they_are_revoked() {
             let txn = always(keys(&name, 4).into_iter().map(put).collect());
             assert_done(&router.txn(txn, None, deadline).expect("proposed").await);
 
-            assert!(router.renew_leases(&[id], &user, deadline).await.expect("renews").is_empty());
-            assert_eq!(router.list_leases(id, &user, 1, deadline).await.expect("lists")[0].id, id);
-            assert_eq!(router.lease_keys(id, deadline).await.expect("reads").keys.len(), 4);
+            assert!(
+                router
+                    .leases()
+                    .renew_leases(&[id], &user, deadline)
+                    .await
+                    .expect("renews")
+                    .is_empty()
+            );
+            assert_eq!(
+                router.leases().list_leases(id, &user, 1, deadline).await.expect("lists")[0].id,
+                id
+            );
+            assert_eq!(
+                router.leases().lease_keys(id, deadline).await.expect("reads").keys.len(),
+                4
+            );
 
-            assert!(router.revoke_lease(id, &user, deadline).await.expect("revokes"));
+            assert!(router.leases().revoke_lease(id, &user, deadline).await.expect("revokes"));
             assert_eq!(list(&router, &name).await, []);
         })
         .await;

@@ -82,7 +82,10 @@ impl Scenario {
     }
 
     fn retained_bytes(&self) -> u64 {
-        self.running().into_iter().map(|index| self.node(index).retired_log_bytes()).sum()
+        self.running()
+            .into_iter()
+            .map(|index| self.node(index).retired_logs.retired_log_bytes())
+            .sum()
     }
 
     /// Writes to every source, and returns as soon as one node knows of the switch.
@@ -181,7 +184,7 @@ fn logs_expire_after_the_history_time_despite_restarts_and_wrong_clocks() {
 #[test]
 fn logs_survive_power_losses_at_the_switch_and_after_the_erasure() {
     Scenario::run(3, 3, async |scenario| {
-        (0..3).for_each(|index| scenario.node(index).stall_retired_logs());
+        (0..3).for_each(|index| scenario.node(index).retired_logs.stall_retired_logs());
         scenario.reshard(1).await;
         for _ in 0..2 {
             scenario.cut_power().await;
@@ -244,11 +247,11 @@ fn corrupt_copies_are_fetched_again() {
 
         scenario.cluster.network.isolate(2);
         scenario.start(2).await;
-        assert_eq!(scenario.node(2).retired_log_bytes(), 0);
+        assert_eq!(scenario.node(2).retired_logs.retired_log_bytes(), 0);
 
         scenario.cluster.network.heal();
         scenario.assert_readable().await;
-        wait("the copies are back", || scenario.node(2).retired_log_bytes() > 0).await;
+        wait("the copies are back", || scenario.node(2).retired_logs.retired_log_bytes() > 0).await;
     });
 }
 
@@ -275,7 +278,7 @@ fn log_is_readable_over_a_narrow_link() {
 #[test]
 fn source_is_kept_until_its_log_is_copied() {
     Scenario::run(3, 3, async |scenario| {
-        (0..3).for_each(|index| scenario.node(index).stall_retired_logs());
+        (0..3).for_each(|index| scenario.node(index).retired_logs.stall_retired_logs());
         scenario.reshard(1).await;
         sleep(PATIENCE / 2).await;
 

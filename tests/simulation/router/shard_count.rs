@@ -51,8 +51,8 @@ impl Scenario {
             let busy_since = Arc::clone(&scenario.busy_since);
             scenario.cluster.each_start(move |index, node| {
                 let since = Arc::clone(&busy_since);
-                node.set_split_policy(policy(index));
-                node.set_cpu_meter(Box::new(move || {
+                node.splits.set_split_policy(policy(index));
+                node.splits.set_cpu_meter(Box::new(move || {
                     since.lock().map_or(Duration::ZERO, |at| at.elapsed())
                 }));
                 node.answer_with(Arc::new(RemoteReadServer::new(router_of(node, CONFIGURED))));
@@ -112,7 +112,7 @@ impl Scenario {
         let mut reason = None;
         while start.elapsed() < OBSERVATION && self.state().awaits_split() {
             self.send_batches(300).await;
-            reason = reason.or(self.node(3).pending_split().await.map(|it| it.reason));
+            reason = reason.or(self.node(3).splits.pending_split().await.map(|it| it.reason));
             sleep(Duration::from_secs(1)).await;
         }
         reason
@@ -139,13 +139,16 @@ fn neither_an_idle_fourth_node_nor_cross_shard_batches_cause_a_split() {
                 .state()
                 .members
                 .keys()
-                .filter_map(|name| node.why_no_replica(name))
+                .filter_map(|name| node.splits.why_no_replica(name))
                 .collect();
             assert!(
                 matches!(&reasons[..], [only] if only.ends_with("`kvstore cluster split`")),
                 "{reasons:?}"
             );
-            assert_eq!(node.complete_split_request(SplitRequest::default()).await.shards, Some(4));
+            assert_eq!(
+                node.splits.complete_split_request(SplitRequest::default()).await.shards,
+                Some(4)
+            );
 
             assert_eq!(scenario.overload().await, None);
             assert!(scenario.state().awaits_split());
@@ -185,7 +188,7 @@ fn size_causes_a_split_and_later_growth_but_does_not_undo_a_merge() {
             node.meta().change(|state| state.postpone_split(3_600)).await.expect("allowed");
             scenario.join(5).await;
             sleep(OBSERVATION).await;
-            let pending = scenario.node(5).pending_split().await.expect("announced");
+            let pending = scenario.node(5).splits.pending_split().await.expect("announced");
             assert!(pending.is_postponed && pending.reason.contains("has grown"), "{pending:?}");
             node.meta().change(|state| state.postpone_split(0)).await.expect("allowed");
             scenario.has_shards(6).await;
@@ -214,7 +217,7 @@ fn growing_shard_splits_while_its_copy_fits() {
         // The tables cannot use the clients' margin, or the space into which the Raft log grows.
         let ample = 8 << 30;
         scenario.cluster.set_spare_space(ample);
-        let unusable = ample - scenario.node(0).space_for_copied_tables();
+        let unusable = ample - scenario.node(0).splits.space_for_copied_tables();
         scenario.cluster.set_spare_space(unusable + 24 * SHARD_BYTES_MAX);
 
         scenario.store(0..6).await;
@@ -253,7 +256,7 @@ fn split_cluster_recommends_a_merge_for_scattered_reads_and_predicts_its_sizes()
     Scenario::run(created_large, async |scenario| {
         scenario.has_shards(4).await;
         let node = scenario.node(3);
-        assert_eq!(node.shard_recommendation().await, None);
+        assert_eq!(node.splits.shard_recommendation().await, None);
 
         let router = scenario.router(0);
         let keys: Vec<_> = (0..40).map(|number| key(&format!("k{number}"))).collect();
@@ -269,10 +272,10 @@ fn split_cluster_recommends_a_merge_for_scattered_reads_and_predicts_its_sizes()
             };
             join_all((0..100).map(read)).await;
         }
-        assert_eq!(node.shard_recommendation().await.map(|it| it.shards), Some(1));
+        assert_eq!(node.splits.shard_recommendation().await.map(|it| it.shards), Some(1));
 
         let request = SplitRequest { shards: Some(3), key_groups: None };
-        let prediction = node.predict_split(request).await.expect("allowed");
+        let prediction = node.splits.predict_split(request).await.expect("allowed");
         let mut expected = [0; 3];
         for key in &keys {
             expected[shard_of(key.as_bytes(), 3).0 as usize] += 1;

@@ -13,7 +13,8 @@ fn every_node_counts_all_acknowledged_writes() {
         let mut keys = Vec::new();
         for node in nodes.all() {
             keys.extend(nodes.one_each(&format!("k{node}")).await);
-            let counts = nodes.router(node).counts(true).await.expect("the node has joined");
+            let counts =
+                nodes.router(node).statistics().counts(true).await.expect("the node has joined");
             assert!(counts.is_exact, "{:?}", counts.shards);
             let counted: u64 = counts.shards.iter().map(|it| it.statistics.keys).sum();
             assert_eq!(counted, keys.len() as u64);
@@ -30,7 +31,8 @@ fn counts_are_estimates_with_old_peers_without_a_quorum_and_without_a_shard() {
         let router = nodes.router(nodes.node_without_replica(ShardId(1)));
         // Returns the number of shards, the number of exact shards, and whether the total is exact.
         let summary = async |peers_can_count| {
-            let counts = router.counts(peers_can_count).await.expect("the node has joined");
+            let counts =
+                router.statistics().counts(peers_can_count).await.expect("the node has joined");
             let exact = counts.shards.iter().filter(|it| it.is_exact).count();
             (counts.shards.len(), exact, counts.is_exact)
         };

@@ -194,11 +194,12 @@ fn history_includes_a_committed_transaction_that_still_holds_its_lock() {
                 bytes_max: 1_000,
             };
             let versions = async || {
-                let page = scenario.router.read_versions(&query, within(PATIENCE)).await;
+                let page =
+                    scenario.router.key_history().read_versions(&query, within(PATIENCE)).await;
                 page.expect("it reads").items.len()
             };
 
-            scenario.router.publish_catalog(&catalog, within(PATIENCE)).await;
+            scenario.router.catalogs().publish_catalog(&catalog, within(PATIENCE)).await;
             let vote = scenario.prepare(Vec::new()).await;
             assert_eq!(versions().await, 0);
 

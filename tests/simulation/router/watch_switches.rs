@@ -245,7 +245,8 @@ fn only_a_token_at_the_final_positions_outlives_the_retired_logs() {
             Ok(())
         });
         expired.await.expect("committed");
-        wait("the retired logs are erased", || running.node.retired_log_bytes() == 0).await;
+        wait("the retired logs are erased", || running.node.retired_logs.retired_log_bytes() == 0)
+            .await;
 
         read_from(&router, "k", Start::Token(&at_the_end)).await.assert_only_events(1);
         let received = read_from(&router, "k", Start::Token(&behind)).await;

@@ -42,7 +42,7 @@ impl Member {
             );
         }
         if let Ok(node) = self.node()
-            && node.is_severed_from(name)
+            && node.health.is_severed_from(name)
         {
             return format!("other nodes reach it, but its link to {} is broken", node.name());
         }

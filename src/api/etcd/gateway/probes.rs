@@ -177,6 +177,7 @@ async fn read(service: &EtcdService, freshness: Freshness) -> Result<(), String>
         }
         service
             .unchecked_router()
+            .etcd()
             .etcd_revisions(freshness, service.deadline())
             .await
             .map_err(to_status)

@@ -112,8 +112,8 @@ impl Exporter {
 }
 
 fn export_peers(node: &Node, page: &mut Page) {
-    for peer in node.links().keys() {
-        let Some(probes) = node.probe_counts(peer) else { continue };
+    for peer in node.health.links().keys() {
+        let Some(probes) = node.health.probe_counts(peer) else { continue };
         let id = format!("{:x}", member_id(&peer.0));
 
         page.histogram(ROUND_TRIP, &[("To", &id)], probes.round_trips.histogram());

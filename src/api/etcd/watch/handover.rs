@@ -25,7 +25,7 @@ impl WatchStream {
 
     async fn advance_compacted_watches(&mut self, deadline: Instant) -> Option<()> {
         self.reauthorize().ok()?;
-        let bounds = self.router.etcd_watch_bounds(deadline).await.ok()?;
+        let bounds = self.router.etcd().etcd_watch_bounds(deadline).await.ok()?;
         let compacted = bounds.compacted?;
 
         // Removing the other watches stops their events, which the client receives after it resumes.

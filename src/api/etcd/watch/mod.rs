@@ -464,7 +464,7 @@ async fn with_bounds(
     subject: Option<CallSubject>,
     requests: Vec<RequestUnion>,
 ) -> Result<RequestBatch, Status> {
-    let read = router.etcd_watch_bounds(service.deadline()).map_err(to_status);
+    let read = router.etcd().etcd_watch_bounds(service.deadline()).map_err(to_status);
     let bounds = match subject {
         Some(subject) => service.observed(Rpc::Watch, subject, read).await,
         None => read.await,

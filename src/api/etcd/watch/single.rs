@@ -83,7 +83,7 @@ impl RangeObserver {
             }
 
             let deadline = self.service.deadline();
-            let read = self.router.etcd_txn(
+            let read = self.router.etcd().etcd_txn(
                 txn.clone(),
                 LeaseUser::Any,
                 Freshness::Linearizable,

@@ -73,7 +73,7 @@ impl Api {
             if let VersionTask::Plan(cut) | VersionTask::ReadAt { cut, .. } = query.task {
                 self.close_time(router, &catalog, cut, deadline).await?;
             }
-            let page = router.read_versions(&query, deadline).await?;
+            let page = router.key_history().read_versions(&query, deadline).await?;
 
             catalog = self.confirmed_history(deadline).await?;
             let confirmed = query_for(&catalog)?;
@@ -94,8 +94,8 @@ impl Api {
     ) -> Result<()> {
         let node = self.history_member()?.node()?;
         let next = wall_of(cut).saturating_add(Duration::from_millis(1));
-        let ahead = next.saturating_since(node.cluster_time());
-        let is_old = node.cluster_time().saturating_since(next) > WRITE_DURATION_MAX;
+        let ahead = next.saturating_since(node.clock.cluster_time());
+        let is_old = node.clock.cluster_time().saturating_since(next) > WRITE_DURATION_MAX;
         if !catalog.uses_clock() || is_old || ahead > Duration::from_millis(AHEAD_MAX_MS + 1) {
             return Ok(());
         }
@@ -104,8 +104,8 @@ impl Api {
         if !ahead.is_zero() {
             sleep(ahead).await;
         }
-        let now = catalog.times.time_of(node.cluster_time().max(next));
-        router.close_history(cut, now, deadline).await
+        let now = catalog.times.time_of(node.clock.cluster_time().max(next));
+        router.key_history().close_history(cut, now, deadline).await
     }
 }
 

@@ -145,7 +145,7 @@ impl Api {
     }
 
     fn check_past_time(&self, time_ms: u64) -> Result<()> {
-        let now_ms = self.history_member()?.node()?.cluster_time().as_millis();
+        let now_ms = self.history_member()?.node()?.clock.cluster_time().as_millis();
         self.0.cluster.check_capability(Capability::ConsistentHistory)?;
         if time_ms <= now_ms.saturating_add(AHEAD_MAX_MS) {
             return Ok(());
@@ -169,7 +169,7 @@ impl Api {
     ) -> Result<&'c HistoryPolicy> {
         let policy =
             catalog.covering(keys.as_bytes()).ok_or_else(|| no_policy("all of the keys"))?;
-        let now_ms = self.history_member()?.node()?.cluster_time().as_millis();
+        let now_ms = self.history_member()?.node()?.clock.cluster_time().as_millis();
 
         let consistent_ms =
             if is_consistent { catalog.times.consistent_since_ms() } else { Some(0) };

@@ -60,7 +60,8 @@ impl Api {
                 until_ready(node, id, catalog.generation),
             );
             let catalog = ready.await.ok().flatten().unwrap_or(catalog);
-            let sizes = router.history_sizes(&[id], shard_deadline(call.deadline)).await;
+            let sizes =
+                router.key_history().history_sizes(&[id], shard_deadline(call.deadline)).await;
 
             let response = EnableHistoryResponse {
                 policy: catalog
@@ -117,7 +118,8 @@ impl Api {
                 .iter()
                 .filter(|it| may_read_prefix(caller, it.scope.literal_prefix().as_bytes()));
             let measured: Vec<_> = readable.map(|it| it.id).collect();
-            let sizes = router.history_sizes(&measured, shard_deadline(call.deadline)).await;
+            let sizes =
+                router.key_history().history_sizes(&measured, shard_deadline(call.deadline)).await;
 
             let mut response = ListHistoryPoliciesResponse::default();
             for policy in policies {
@@ -226,5 +228,5 @@ fn to_message(
 }
 
 fn now_ms(node: &Node) -> u64 {
-    node.cluster_time().as_millis()
+    node.clock.cluster_time().as_millis()
 }

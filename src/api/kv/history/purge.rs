@@ -60,7 +60,7 @@ impl Api {
             let (router, key) = self.readable_keys(request.key.as_deref(), prefix, &call.caller)?;
             check_limits(HistoryLimits { versions, keep_seconds, grace_seconds: 0 })?;
 
-            let now = self.history_member()?.node()?.cluster_time();
+            let now = self.history_member()?.node()?.clock.cluster_time();
             self.0.cluster.check_capability(Capability::ConsistentHistory)?;
             let tokens = PageTokens::new(
                 TokenLayout::Versioned,
@@ -137,6 +137,7 @@ impl Api {
                         Box::pin(self.purge_page(router, key.as_ref(), &request, &call)).await
                     }
                     (Some(key), Err(_)) => router
+                        .key_history()
                         .purge_key(key, call.deadline)
                         .await
                         .map(|count| (count, String::new())),
@@ -217,7 +218,7 @@ impl Api {
         let token = next_token(tokens, &page);
         let keys = page.items.into_iter().map(|item| item.position.key).collect();
         let removed_by = removed_by.unwrap_or(Timestamp::BEGINNING);
-        Ok((router.purge_keys(keys, removed_by, call.deadline).await?, token))
+        Ok((router.key_history().purge_keys(keys, removed_by, call.deadline).await?, token))
     }
 }
 
@@ -245,8 +246,8 @@ async fn record_purge(
     };
 
     let ((), catalog) =
-        router.change_catalog::<HistoryCatalog, _>(node, &record, call.deadline).await?;
-    router.publish_catalog(&catalog, call.deadline).await;
+        router.catalogs().change_catalog::<HistoryCatalog, _>(node, &record, call.deadline).await?;
+    router.catalogs().publish_catalog(&catalog, call.deadline).await;
     Ok(())
 }
 

@@ -68,7 +68,7 @@ impl Api {
         };
         let leases: Vec<_> = writes.iter().flatten().map(required_lease).collect();
 
-        match router.roll_back(steps, writes, request_id, call.deadline).await? {
+        match router.key_history().roll_back(steps, writes, request_id, call.deadline).await? {
             RollbackOutcome::Applied(versions) => Ok(versions),
             RollbackOutcome::Conflict(position) => {
                 let step = &steps[position];

@@ -46,7 +46,8 @@ impl Api {
             let set = |state: &mut ClusterState| state.set_quota(&scope, max_bytes, max_keys);
             let (created, catalog) = self.change_quota(router, &scope, &set, &call).await?;
             let quota = catalog.find(&scope).expect("the transition has stored the quota");
-            let is_ready = router.has_counted(&catalog, shard_deadline(call.deadline)).await;
+            let is_ready =
+                router.usage().has_counted(&catalog, shard_deadline(call.deadline)).await;
 
             let response = SetQuotaResponse {
                 quota: Some(to_message(quota, is_ready)),
@@ -94,7 +95,7 @@ impl Api {
             let mut visible: Vec<_> = visible.collect();
             visible.sort_by(|left, right| left.scope.as_str().cmp(right.scope.as_str()));
             let is_ready = !visible.is_empty()
-                && router.has_counted(catalog, shard_deadline(call.deadline)).await;
+                && router.usage().has_counted(catalog, shard_deadline(call.deadline)).await;
 
             let response = ListQuotasResponse {
                 quotas: visible.into_iter().map(|it| to_message(it, is_ready)).collect(),

@@ -84,7 +84,8 @@ async fn read_page(
             }
 
             let wanted = limit - response.tenants.len();
-            let page = router.tenant_page(catalog, part, &start, wanted, call.deadline).await?;
+            let page =
+                router.usage().tenant_page(catalog, part, &start, wanted, call.deadline).await?;
             response
                 .tenants
                 .extend(page.tenants.into_iter().map(|it| describe(it, page.is_counted)));

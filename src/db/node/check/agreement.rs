@@ -24,9 +24,9 @@ pub(in crate::node) async fn check_agreement(
     group: GroupId,
     required: Option<&NodeName>,
 ) -> Result<(), String> {
-    let mut report = Box::pin(node.compare_voters(group)).await;
+    let mut report = Box::pin(node.checker.compare_voters(group)).await;
     if matches!(report.verdict, Verdict::Diverged | Verdict::NoMajority | Verdict::Corrupt) {
-        report = Box::pin(node.check_group(group)).await;
+        report = Box::pin(node.checker.check_group(group)).await;
     }
 
     let hashed = || report.replicas.iter().filter(|replica| replica.digest.is_some());

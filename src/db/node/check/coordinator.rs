@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::rpc::Reply;
 use super::{Depth, GroupReport, ReplicaReport, ReplicaStatus, Verdict, new_id};
-use crate::node::Node;
+use crate::node::check::runs::Checker;
 use crate::raft::types::GroupId;
 
 /// Time for one proposal or one read of the cluster's state, in election timeouts.
@@ -40,7 +40,7 @@ struct CheckId {
     depth: Depth,
 }
 
-impl Node {
+impl Checker {
     /// Checks the group's voters on other nodes, without recording the outcome or replacing any
     /// replica. A voter is intact if its status is `Ok`.
     pub(in crate::node) async fn verify_other_voters(
@@ -50,7 +50,7 @@ impl Node {
     ) -> Result<Vec<ReplicaReport>> {
         let mut report = GroupReport::new(group, None);
         report.replicas = self.replicas_in(state, group)?;
-        report.replicas.retain(|replica| replica.is_voter && replica.node != *self.name());
+        report.replicas.retain(|replica| replica.is_voter && replica.node != *self.host.name());
 
         self.collect_results(
             CheckId { id: new_id(), group, depth: Depth::Full },
@@ -77,8 +77,8 @@ impl Node {
     }
 
     async fn replicas_to_check(&self, group: GroupId) -> Result<Vec<ReplicaReport>> {
-        let limit = self.settings.election_timeout * REQUEST_TIMEOUTS;
-        let state = timeout(limit, self.meta.confirmed())
+        let limit = self.host.settings.election_timeout * REQUEST_TIMEOUTS;
+        let state = timeout(limit, self.host.meta.confirmed())
             .await
             .map_err(|_| Error::new(Reason::NoQuorum, "timed out reading the cluster's state"))??;
         self.replicas_in(&state, group)
@@ -92,7 +92,7 @@ impl Node {
 
         let mut replicas = Vec::new();
         if group == GroupId::META {
-            let voters = self.replica(group).ok_or_else(missing)?.voters();
+            let voters = self.host.replica(group).ok_or_else(missing)?.voters();
             let members = state.meta_replicas();
             for (name, member) in &state.members {
                 let is_voter = voters.contains(&member.meta);
@@ -150,7 +150,7 @@ impl Node {
         action: Action,
     ) -> Result<Reply, String> {
         if matches!(action, Action::Prepare(_) | Action::Poll(_))
-            && self.meta.route().avoids(&to.node)
+            && self.host.meta.route().avoids(&to.node)
         {
             // The replica may never finish, and reading all of its data would slow it down further.
             return Ok(Outcome::Error("the node is degraded or unreachable".to_owned()).into());
@@ -174,12 +174,12 @@ impl Node {
     }
 
     async fn propose_check(&self, check: CheckId) -> Result<()> {
-        let route = self.route(check.group).ok_or_else(|| {
+        let route = self.host.route(check.group).ok_or_else(|| {
             Error::new(Reason::Internal, format!("this node has no route to {}", check.group))
         })?;
         let command = Command::from(Change::Check { id: check.id });
         let mut ticket = route.propose_command(command)?;
-        match timeout(self.settings.election_timeout * REQUEST_TIMEOUTS, &mut ticket).await {
+        match timeout(self.host.settings.election_timeout * REQUEST_TIMEOUTS, &mut ticket).await {
             Ok(outcome) => outcome.map(drop),
             Err(_) => Err(ticket.give_up()),
         }
@@ -211,7 +211,7 @@ impl Node {
         check: CheckId,
         replica: &mut ReplicaReport,
     ) -> Result<CheckResult, String> {
-        let wait_max = self.settings.election_timeout * WAIT_TIMEOUTS;
+        let wait_max = self.host.settings.election_timeout * WAIT_TIMEOUTS;
         let mut responded = Instant::now();
         let mut progressed = Instant::now();
         let mut steps = 0;
@@ -277,7 +277,7 @@ impl Node {
         };
         let faulty_indexes: Vec<_> = report.index_faults().into_keys().map(str::to_owned).collect();
 
-        let recorded = self.meta.change(|state| {
+        let recorded = self.host.meta.change(|state| {
             state.finish_check(report.group.0, started_ms, &outcome);
             state.record_faulty_indexes(report.group.0, index, &faulty_indexes);
             Ok(())
@@ -290,8 +290,8 @@ impl Node {
     /// Checks one group, records the outcome, and starts the replacement of faulty replicas. Any
     /// failure makes the report inconclusive.
     pub async fn check_group(&self, group: GroupId) -> GroupReport {
-        let started_ms = self.settings.clock.now().as_millis();
-        let shard = self.meta.state().and_then(|state| state.client_number(ShardId(group.0)));
+        let started_ms = self.host.settings.clock.now().as_millis();
+        let shard = self.host.meta.state().and_then(|state| state.client_number(ShardId(group.0)));
         let position = ShardId(ShardId(group.0).public_number());
         let shard = (group != GroupId::META).then(|| shard.unwrap_or(position));
         let mut report = GroupReport::new(group, shard);
@@ -308,7 +308,7 @@ impl Node {
             Err(error) => error.message().clone_into(&mut report.detail),
         }
 
-        self.settings.metrics.checks.count(report.verdict.as_str());
+        self.host.settings.metrics.checks.count(report.verdict.as_str());
         log(&report);
         report
     }

@@ -9,7 +9,7 @@ use kvstore_net::proto::raft::{self, CheckRequest, CheckResponse};
 use prost::Message;
 
 use super::Depth;
-use crate::node::Node;
+use crate::node::check::runs::Checker;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
@@ -60,18 +60,18 @@ impl From<Outcome> for Reply {
     }
 }
 
-impl Node {
+impl Checker {
     /// Sends `request` to `node`, which may be this node. An error says why there is no response.
     pub(super) async fn call_check(
         &self,
         node: &NodeName,
         request: CheckRequest,
     ) -> Result<Reply, String> {
-        if node == self.name() {
+        if node == self.host.name() {
             return Ok(self.handle_check(request));
         }
-        let limit = self.settings.election_timeout * RESPONSE_TIMEOUTS;
-        RPC.call(self, node, &request, limit).await
+        let limit = self.host.settings.election_timeout * RESPONSE_TIMEOUTS;
+        RPC.call(&self.host, node, &request, limit).await
     }
 
     /// Responds to an encoded request from another node. Does no I/O.
@@ -91,7 +91,7 @@ impl Node {
                 Ok(Outcome::Accepted(true))
             }
             Some(Action::Replace(reason)) => {
-                self.condemn(group, replica, reason).map(|()| Outcome::Accepted(true))
+                self.corruption.condemn(group, replica, reason).map(|()| Outcome::Accepted(true))
             }
             Some(Action::ReportOffset(offset)) => {
                 self.run_report(id, offset).map(|it| Outcome::Report(it.encode_to_vec().into()))

@@ -19,8 +19,10 @@ use prost::Message as _;
 use tokio::time::sleep;
 
 use super::coordinator::require_capability;
-use super::{GroupReport, Verdict, new_id};
-use crate::node::Node;
+use super::{Checks, GroupReport, Verdict, new_id};
+use crate::node::Host;
+use crate::node::controller::resharding::Resharder;
+use crate::node::corruption::Corruption;
 use crate::raft::types::GroupId;
 
 /// Maximum number of on-demand consistency checks whose results a node keeps.
@@ -41,12 +43,34 @@ pub(super) struct Run {
     is_done: bool,
 }
 
-impl Node {
+/// Coordinates consistency checks, and runs those of the local replicas.
+pub struct Checker {
+    pub(super) host: Arc<Host>,
+    pub(super) corruption: Arc<Corruption>,
+    pub(super) checks: Arc<Checks>,
+    pub(super) resharder: Arc<Resharder>,
+}
+
+impl Checker {
+    pub(in crate::node) fn new(
+        host: &Arc<Host>,
+        corruption: &Arc<Corruption>,
+        checks: &Arc<Checks>,
+        resharder: &Arc<Resharder>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            corruption: Arc::clone(corruption),
+            checks: Arc::clone(checks),
+            resharder: Arc::clone(resharder),
+        })
+    }
+
     /// Returns the groups to check: the group of `shard`, or all groups if `shard` is `None`. The
     /// meta group is checked first, because recording any result rewrites the cluster state based
     /// on this node's replica of the meta group.
     fn groups_to_check(&self, shard: Option<ShardId>) -> Result<VecDeque<GroupId>> {
-        let state = self.meta.state().ok_or_else(|| {
+        let state = self.host.meta.state().ok_or_else(|| {
             Error::new(Reason::NotServing, "this node has not loaded the cluster's state yet")
         })?;
         require_capability(&state)?;
@@ -70,7 +94,7 @@ impl Node {
     ) {
         while let Some(group) = groups.pop_front() {
             let report = self.check_group(group).await;
-            let state = self.meta.state().filter(|_| group != GroupId::META);
+            let state = self.host.meta.state().filter(|_| group != GroupId::META);
             match state.filter(|state| state.shard(ShardId(group.0)).is_none()) {
                 // A resharding has retired this shard and all remaining ones, so check the current
                 // layout instead.
@@ -93,7 +117,7 @@ impl Node {
     pub(super) fn run_report(&self, id: u64, offset: u32) -> Result<GetCheckResponse, String> {
         let runs = self.checks.runs.lock();
         let run = runs.iter().find(|run| run.id == id).ok_or_else(|| {
-            format!("node {} has no check {id}; the node may have restarted, so start the consistency check again", self.name())
+            format!("node {} has no check {id}; the node may have restarted, so start the consistency check again", self.host.name())
         })?;
         let rest = run.reports.get(offset as usize..).unwrap_or_default();
         Ok(GetCheckResponse {
@@ -142,11 +166,17 @@ impl Node {
         runs.push_back(Run { id, shard, reports: Vec::new(), is_done: false });
         drop(runs);
 
-        let node = Arc::clone(self);
-        self.spawn(async move {
-            let add = |report| node.update_run(|run| run.reports.push(report));
-            if node.stopping.run_until_cancelled(node.check_groups(groups, add)).await.is_some() {
-                node.update_run(|run| run.is_done = true);
+        let checker = Arc::clone(self);
+        self.host.spawn(async move {
+            let add = |report| checker.update_run(|run| run.reports.push(report));
+            if checker
+                .host
+                .stopping
+                .run_until_cancelled(checker.check_groups(groups, add))
+                .await
+                .is_some()
+            {
+                checker.update_run(|run| run.is_done = true);
             }
         });
         Ok(id)
@@ -163,7 +193,7 @@ impl Node {
         id: u64,
         offset: u32,
     ) -> Result<GetCheckResponse> {
-        if !self.meta.state().is_some_and(|state| state.members.contains_key(coordinator)) {
+        if !self.host.meta.state().is_some_and(|state| state.members.contains_key(coordinator)) {
             let message = format!("node {coordinator} is not a member of the cluster");
             return Err(Error::new(Reason::FailedPrecondition, message));
         }
@@ -190,17 +220,21 @@ impl Node {
 
         loop {
             sleep(SCHEDULE_PAUSE).await;
-            let now_ms = self.settings.clock.now().as_millis();
-            let is_due = self.meta.is_led_here()
-                && self.has_capability(Capability::ConsistencyChecks)
-                && self.meta.state().is_some_and(|it| it.due_check(now_ms, interval_ms).is_some());
+            let now_ms = self.host.settings.clock.now().as_millis();
+            let is_due = self.host.meta.is_led_here()
+                && self.host.has_capability(Capability::ConsistencyChecks)
+                && self
+                    .host
+                    .meta
+                    .state()
+                    .is_some_and(|it| it.due_check(now_ms, interval_ms).is_some());
             if !is_due {
                 continue;
             }
 
             // Record the start of the check before running it, so that a check that never finishes
             // cannot starve the other groups.
-            match self.meta.change(|state| Ok(state.claim_check(now_ms, interval_ms))).await {
+            match self.host.meta.change(|state| Ok(state.claim_check(now_ms, interval_ms))).await {
                 Ok(Some(group)) => _ = self.check_group(GroupId(group)).await,
                 Ok(None) => {}
                 Err(error) => tracing::debug!(%error, "scheduled consistency check did not start"),

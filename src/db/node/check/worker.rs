@@ -20,9 +20,9 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::Depth;
-use crate::node::Node;
-use crate::raft::Replica;
+use super::{Checks, Depth};
+use crate::node::Host;
+use crate::node::check::runs::Checker;
 use crate::raft::blocking::blocking;
 use crate::raft::state::StateHasher;
 use crate::raft::types::{GroupId, ReplicaId};
@@ -120,26 +120,18 @@ impl Worker {
     }
 }
 
-impl Node {
+impl Checks {
     /// Returns the corruption that scrubs have found in this node's current replicas.
-    pub(in crate::node) fn scrub_findings(&self) -> Vec<(GroupId, String)> {
-        let mut corruption = self.checks.worker.corruption.lock();
-        corruption.retain(|group, (replica, _)| self.replica_with_id(*group, *replica).is_ok());
+    pub(in crate::node) fn scrub_findings(&self, host: &Host) -> Vec<(GroupId, String)> {
+        let mut corruption = self.worker.corruption.lock();
+        corruption.retain(|group, (replica, _)| host.replica_with_id(*group, *replica).is_ok());
         corruption.iter().map(|(group, (_, detail))| (*group, detail.clone())).collect()
     }
+}
 
-    /// Returns the running replica of `group` if it has this id.
-    pub(in crate::node) fn replica_with_id(
-        &self,
-        group: GroupId,
-        id: ReplicaId,
-    ) -> Result<Arc<Replica>, String> {
-        let replica = self.replica(group).filter(|replica| replica.id() == id);
-        replica.ok_or_else(|| format!("replica {id} is not on this node; it may be moving"))
-    }
-
+impl Checker {
     fn lease_end(&self) -> Instant {
-        Instant::now() + self.settings.election_timeout * LEASE_TIMEOUTS
+        Instant::now() + self.host.settings.election_timeout * LEASE_TIMEOUTS
     }
 
     /// Starts a job that waits for the log entry of check `id`.
@@ -150,10 +142,10 @@ impl Node {
         replica: ReplicaId,
         depth: Depth,
     ) -> Result<Outcome, String> {
-        if let Some(corruption) = self.open_failure(group, replica) {
+        if let Some(corruption) = self.corruption.open_failure(group, replica) {
             return Ok(Outcome::Finished(CheckResult { corruption, ..CheckResult::default() }));
         }
-        let local = self.replica_with_id(group, replica)?;
+        let local = self.host.replica_with_id(group, replica)?;
 
         let worker = &self.checks.worker;
         let now = Instant::now();
@@ -223,7 +215,7 @@ impl Node {
         result: &mut CheckResult,
     ) -> Result<(), JobError> {
         let mut hasher = loop {
-            match timeout(self.settings.election_timeout, &mut job.hasher).await {
+            match timeout(self.host.settings.election_timeout, &mut job.hasher).await {
                 Ok(Ok(hasher)) => break hasher?,
                 Ok(Err(_)) => return Err(JobError::Aborted("the replica has stopped".to_owned())),
                 Err(_) => self.ensure_wanted(job)?,
@@ -239,7 +231,8 @@ impl Node {
             return Ok(());
         }
 
-        let replica = self.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
+        let replica =
+            self.host.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
         let scrub = replica.state().engine().scrub();
         drop(replica);
         if let Some(mut scrub) = scrub {
@@ -281,7 +274,7 @@ impl Node {
     }
 
     async fn finish_step(&self, bytes: u64, next_step: Instant) {
-        self.settings.metrics.checks.read_bytes.inc_by(bytes);
+        self.host.settings.metrics.checks.read_bytes.inc_by(bytes);
         sleep_until(next_step.max(Instant::now() + PAUSE_MIN)).await;
     }
 
@@ -289,7 +282,7 @@ impl Node {
     /// an erased replica must end, because its engine snapshot would prevent the removal of the
     /// replica's engine.
     fn ensure_wanted(&self, job: &Job) -> Result<(), JobError> {
-        self.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
+        self.host.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
         let jobs = self.checks.worker.jobs.lock();
         if jobs.get(&job.id).is_some_and(|status| status.lease_end > Instant::now()) {
             return Ok(());

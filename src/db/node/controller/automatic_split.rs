@@ -65,7 +65,7 @@ impl AutomaticSplit {
         healthy: &BTreeSet<NodeName>,
         postponed_for: Duration,
     ) -> Option<DueSplit> {
-        let policy = node.split_policy();
+        let policy = node.splits.split_policy();
         let mut ready = healthy.clone();
         if let Some(adaptive) = policy.adaptive_in(state) {
             self.monitor.update(node, state, reached, adaptive).await;
@@ -73,11 +73,11 @@ impl AutomaticSplit {
             ready.retain(|node| self.monitor.has_report_of(node));
         }
 
-        let proposal = node.split_proposal(state);
+        let proposal = node.splits.split_proposal(state);
         let Some(proposal) = proposal.filter(|it| it.layout(state, policy.preference).is_ok())
         else {
             self.timer = SplitTimer::default();
-            node.publish_countdown(
+            node.splits.publish_countdown(
                 state,
                 Countdown::Waiting("the countdown has not started yet".to_owned()),
             );
@@ -107,7 +107,7 @@ impl AutomaticSplit {
         }
 
         let is_due = countdown == Countdown::Running(Duration::ZERO);
-        node.publish_countdown(state, countdown);
+        node.splits.publish_countdown(state, countdown);
         is_due.then_some(split)
     }
 
@@ -117,7 +117,7 @@ impl AutomaticSplit {
         self.space_obstacle.take_if(|(_, due)| *due <= started);
 
         if self.space_obstacle.is_none() {
-            let error = node.check_split_space(planned).await.err()?;
+            let error = node.splits.check_split_space(planned).await.err()?;
             let due = started + started.elapsed() * SPACE_CHECK_PAUSE_FACTOR;
             self.space_obstacle = Some((error.message().to_owned(), due));
         }

@@ -62,7 +62,7 @@ pub(crate) async fn reconcile_cluster(node: Arc<Node>) {
             }
         } else {
             watch = FailureDetector::default();
-            *node.split_countdown.lock() = None;
+            *node.splits.split_countdown.lock() = None;
         }
 
         let _ = timeout(pause, node.meta().changed(version)).await;
@@ -164,7 +164,8 @@ async fn reconcile_once(
 
     // A node that only other members can reach is alive, so it is neither absent nor replaced.
     let is_alive = |name: &&NodeName| {
-        reached.contains(*name) || node.health.link_fault(name) == Some(LinkFault::Severed)
+        reached.contains(*name)
+            || node.health.health_table.link_fault(name) == Some(LinkFault::Severed)
     };
     watch.note(state, &state.members.keys().filter(is_alive).cloned().collect());
 

@@ -122,7 +122,7 @@ fn may_drop_last_intact_copy(
 
     *removed != leader.id()
         && !shard.void.contains(removed)
-        && node.has_known_corruption(leader)
+        && node.corruption.has_known_corruption(leader)
         && goal.nodes.get(removed).is_some_and(|host| node.settings().transport.reaches(host))
 }
 

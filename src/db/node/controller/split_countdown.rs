@@ -13,7 +13,8 @@ use kvstore_core::error::Result;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::node::Node;
+use crate::node::Host;
+use crate::node::controller::shard_count::SplitPlanner;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
 
@@ -71,7 +72,7 @@ impl PostponementTimer {
     }
 
     /// Stores the remaining time, if the postponement has ended or a checkpoint is due.
-    pub(super) async fn checkpoint(&self, node: &Node) -> Result<()> {
+    pub(super) async fn checkpoint(&self, host: &Host) -> Result<()> {
         let elapsed = self.seen_at.elapsed();
         let is_due = self.remaining().is_zero() || elapsed >= CHECKPOINT_INTERVAL;
         if self.postponement.seconds == 0 || !is_due {
@@ -83,7 +84,7 @@ impl PostponementTimer {
         let shorten = |state: &mut ClusterState| {
             Ok(state.shorten_split_postponement(self.postponement, seconds))
         };
-        node.meta().change(shorten).await.map(drop)
+        host.meta().change(shorten).await.map(drop)
     }
 }
 
@@ -95,7 +96,7 @@ pub(in crate::node) struct PublishedCountdown {
     evaluated_at: Instant,
 }
 
-impl Node {
+impl SplitPlanner {
     /// Publishes the countdown that this node has evaluated for `state` as the leader.
     pub(super) fn publish_countdown(&self, state: &ClusterState, countdown: Countdown) {
         *self.split_countdown.lock() = Some(PublishedCountdown {
@@ -111,7 +112,7 @@ impl Node {
     }
 
     fn own_countdown(&self) -> Option<Countdown> {
-        let state = self.meta.state().filter(|_| self.meta.is_led_here())?;
+        let state = self.host.meta.state().filter(|_| self.host.meta.is_led_here())?;
         let postponement = state.split_postponement();
         let published = self.split_countdown.lock();
         let published = published.as_ref()?;
@@ -131,16 +132,18 @@ impl Node {
     }
 
     async fn countdown_of_leader(&self, state: &ClusterState) -> Countdown {
-        let leader = self.meta.route().local_replica().and_then(|replica| replica.status().leader);
+        let leader =
+            self.host.meta.route().local_replica().and_then(|replica| replica.status().leader);
         let Some(leader) = leader else {
             return Countdown::Waiting("the meta group has no leader".to_owned());
         };
 
-        let countdown = if leader == *self.name() {
+        let countdown = if leader == *self.host.name() {
             self.own_countdown()
         } else if state.has_capability(Capability::SplitPostponement) {
-            let limit = self.settings.election_timeout + self.round_trip_allowance(&leader);
-            RPC.call(self, &leader, &(), limit).await.ok().flatten()
+            let limit =
+                self.host.settings.election_timeout + self.health.round_trip_allowance(&leader);
+            RPC.call(&self.host, &leader, &(), limit).await.ok().flatten()
         } else {
             return Countdown::Waiting(format!(
                 "the countdown may be running, but below cluster version {} only node {leader} knows it",
@@ -156,7 +159,7 @@ impl Node {
 
     /// Returns the automatic split that the cluster is heading for, if there is one.
     pub async fn pending_split(&self) -> Option<PendingSplit> {
-        let state = self.meta.state()?;
+        let state = self.host.meta.state()?;
         let proposal = self.split_proposal(&state)?;
 
         let layout = proposal.layout(&state, self.split_policy().preference);

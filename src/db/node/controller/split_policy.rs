@@ -64,9 +64,9 @@ pub(super) struct SplitAnnouncer {
 impl SplitAnnouncer {
     pub(super) async fn update(&mut self, node: &Node) {
         let Some(state) = node.meta().state().filter(|state| state.has_version()) else { return };
-        let own = node.split_policy().preference;
-        node.follow_layout(&state);
-        self.log_notice(&state, notice(own, &state, node.split_proposal(&state)));
+        let own = node.splits.split_policy().preference;
+        node.splits.follow_layout(&state);
+        self.log_notice(&state, notice(own, &state, node.splits.split_proposal(&state)));
 
         let conflict = rule_conflict(own, &state);
         if let Some(conflict) = conflict.as_ref().filter(|_| conflict != self.conflict) {

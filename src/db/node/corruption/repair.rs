@@ -21,8 +21,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{CorruptReplica, RESTART_DELAY, RESTORE};
 use crate::injected_bugs::{self, Bug};
-use crate::node::Node;
+use crate::node::Host;
+use crate::node::check::runs::Checker;
 use crate::node::check::{ReplicaReport, ReplicaStatus};
+use crate::node::corruption::Corruption;
 use crate::node::replicas::disk;
 use crate::raft::blocking::blocking;
 use crate::raft::types::{GroupId, ReplicaId};
@@ -53,13 +55,34 @@ enum Repair {
     TransferLeadership,
 }
 
-impl Node {
+/// Scrubs suspected replicas, and has corrupt replicas replaced.
+pub(in crate::node) struct Repairer {
+    pub(super) host: Arc<Host>,
+    pub(super) corruption: Arc<Corruption>,
+    pub(super) checker: Arc<Checker>,
+}
+
+impl Repairer {
+    pub(in crate::node) fn new(
+        host: &Arc<Host>,
+        corruption: &Arc<Corruption>,
+        checker: &Arc<Checker>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            corruption: Arc::clone(corruption),
+            checker: Arc::clone(checker),
+        })
+    }
+
     /// Repairs corrupt replicas until the task is cancelled.
     pub(in crate::node) async fn repair_corrupt_replicas(self: Arc<Self>) {
         let mut backoffs = BTreeMap::<GroupId, Backoff>::new();
         loop {
             sleep(POLL_INTERVAL).await;
-            let Some(state) = self.meta.state().filter(|it| it.members.len() > 1) else { continue };
+            let Some(state) = self.host.meta.state().filter(|it| it.members.len() > 1) else {
+                continue;
+            };
 
             let mut repairs = self.plan_repairs(&state);
             backoffs.retain(|group, _| repairs.contains_key(group));
@@ -86,17 +109,17 @@ impl Node {
     /// Returns the repairs that can succeed as far as this node knows without any I/O.
     fn plan_repairs(&self, state: &ClusterState) -> BTreeMap<GroupId, Repair> {
         let mut repairs = BTreeMap::new();
-        for replica in self.replicas() {
+        for replica in self.host.replicas() {
             let shard = state.shard(ShardId(replica.group().0));
             let is_replacing = shard.is_some_and(|shard| !shard.void.is_empty());
-            let blocks_copy = is_replacing && self.has_known_corruption(&replica)
+            let blocks_copy = is_replacing && self.corruption.has_known_corruption(&replica)
                 || replica.state().suspicion.is_confirmed();
             if blocks_copy && replica.is_leader() {
                 repairs.insert(replica.group(), Repair::TransferLeadership);
             }
         }
 
-        let corrupt_replicas = self.corrupt_replicas.lock().clone();
+        let corrupt_replicas = self.corruption.corrupt_replicas.lock().clone();
         for (group, corrupt) in corrupt_replicas {
             if self.may_retire(state, group, &corrupt) {
                 repairs.insert(group, Repair::Retire(corrupt));
@@ -111,10 +134,10 @@ impl Node {
             if corrupt.restart_at.is_some() {
                 return false;
             }
-            self.replica(group).iter().flat_map(|meta| meta.voter_nodes()).collect()
+            self.host.replica(group).iter().flat_map(|meta| meta.voter_nodes()).collect()
         } else {
             let shard = ShardId(group.0);
-            if state.replica_on(shard, self.name()) != Some(corrupt.replica) {
+            if state.replica_on(shard, self.host.name()) != Some(corrupt.replica) {
                 return false;
             }
             if let Err(TransitionError(reason)) =
@@ -126,8 +149,8 @@ impl Node {
             state.shard(shard).iter().flat_map(|it| it.voters.values().cloned()).collect()
         };
 
-        let others = voters.iter().filter(|node| *node != self.name());
-        2 * others.filter(|node| self.settings.transport.reaches(node)).count() > voters.len()
+        let others = voters.iter().filter(|node| *node != self.host.name());
+        2 * others.filter(|node| self.host.settings.transport.reaches(node)).count() > voters.len()
     }
 
     async fn repair(&self, state: &ClusterState, group: GroupId, repair: &Repair) -> Result<()> {
@@ -135,10 +158,14 @@ impl Node {
         if let Repair::Retire(corrupt) = repair
             && injected_bugs::is(Bug::UnverifiedSource)
         {
-            return self.meta.change(|state| state.renew_replica(shard, corrupt.replica)).await;
+            return self
+                .host
+                .meta
+                .change(|state| state.renew_replica(shard, corrupt.replica))
+                .await;
         }
 
-        let peers = self.verify_other_voters(state, group).await?;
+        let peers = self.checker.verify_other_voters(state, group).await?;
         let source = self.lead_from_intact_replica(group, &peers).await?;
         let Repair::Retire(corrupt) = repair else { return Ok(()) };
         if group == GroupId::META {
@@ -158,7 +185,7 @@ impl Node {
             }
             state.renew_replica(shard, corrupt.replica)
         };
-        self.meta.change(retire).await?;
+        self.host.meta.change(retire).await?;
 
         tracing::info!("{shard}: the cluster will create a new replica on this node");
         Ok(())
@@ -170,7 +197,7 @@ impl Node {
         group: GroupId,
         peers: &[ReplicaReport],
     ) -> Result<ReplicaId> {
-        let route = self.route(group).expect("every local replica has a route");
+        let route = self.host.route(group).expect("every local replica has a route");
         let leader = route.holders()?.into_iter().next();
         let mut intact: Vec<_> = peers.iter().filter(|it| it.status == ReplicaStatus::Ok).collect();
         intact.sort_by_key(|peer| Some(&peer.node) != leader.as_ref());
@@ -193,13 +220,13 @@ impl Node {
         let stays = |peer: &&ReplicaReport| {
             peer.status == ReplicaStatus::Ok || peer.is_running && peer.replica > own
         };
-        let voters = self.replica(GroupId::META).map_or_default(|meta| meta.voters());
+        let voters = self.host.replica(GroupId::META).map_or_default(|meta| meta.voters());
         if 2 * peers.iter().filter(stays).count() <= voters.len() {
             return Err(Error::new(Reason::NoQuorum, AWAITS_QUORUM));
         }
 
-        blocking(|| self.table.lock().lose([GroupId::META])).map_err(disk)?;
-        if let Some(corrupt) = self.corrupt_replicas.lock().get_mut(&GroupId::META) {
+        blocking(|| self.host.table.lock().lose([GroupId::META])).map_err(disk)?;
+        if let Some(corrupt) = self.corruption.corrupt_replicas.lock().get_mut(&GroupId::META) {
             corrupt.restart_at = Some(Instant::now() + RESTART_DELAY);
         }
         Ok(())
@@ -207,7 +234,7 @@ impl Node {
 
     /// Records why a replica is kept for `kvstore status`, and logs each new reason.
     fn report_obstacle(&self, group: GroupId, reason: &str) {
-        if let Some(corrupt) = self.corrupt_replicas.lock().get_mut(&group)
+        if let Some(corrupt) = self.corruption.corrupt_replicas.lock().get_mut(&group)
             && corrupt.refused.as_deref() != Some(reason)
         {
             tracing::error!("{group} cannot be replaced: {reason}");

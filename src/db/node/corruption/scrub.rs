@@ -9,7 +9,7 @@ use kvstore_storage::engine;
 use tokio::time::{Instant, sleep};
 
 use crate::injected_bugs::{self, Bug};
-use crate::node::Node;
+use crate::node::corruption::repair::Repairer;
 use crate::raft::Replica;
 use crate::raft::blocking::blocking;
 use crate::raft::types::GroupId;
@@ -25,7 +25,7 @@ const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_hours(1);
 
-impl Node {
+impl Repairer {
     /// Scrubs suspected replicas, one at a time, until the task is cancelled.
     pub(in crate::node) async fn scrub_suspected_replicas(self: Arc<Self>) {
         if injected_bugs::is(Bug::IgnoredSuspicion) {
@@ -38,9 +38,9 @@ impl Node {
             paused_until.retain(|_, until| *until > Instant::now());
 
             // Take the ids only, because a reference would delay the removal of an erased replica.
-            let groups: Vec<_> = self.replicas.load().keys().copied().collect();
+            let groups: Vec<_> = self.host.replicas.load().keys().copied().collect();
             for group in groups {
-                let Some(replica) = self.replica(group) else { continue };
+                let Some(replica) = self.host.replica(group) else { continue };
                 if paused_until.contains_key(&group) || !replica.state().suspicion.take() {
                     continue;
                 }
@@ -59,7 +59,7 @@ impl Node {
             Ok(()) => {}
             Err(error) if error.is_data_loss() => {
                 replica.state().suspicion.confirm();
-                self.record_corruption(group, replica.id(), error.to_string());
+                self.corruption.record_corruption(group, replica.id(), error.to_string());
             }
             Err(error) => tracing::warn!(%group, %error, "cannot verify the local replica's files"),
         }
@@ -68,10 +68,10 @@ impl Node {
     /// Verifies the replica's checksums at `kvstore.check.rate`. Ends early if the replica is erased.
     async fn scrub(&self, replica: &Replica) -> engine::Result<()> {
         let Some(mut scrub) = replica.state().engine().scrub() else { return Ok(()) };
-        while self.replica_with_id(replica.group(), replica.id()).is_ok() {
+        while self.host.replica_with_id(replica.group(), replica.id()).is_ok() {
             let started = Instant::now();
             let Some(bytes) = blocking(|| scrub.step())? else { break };
-            self.pace_check(started, bytes).await;
+            self.checker.pace_check(started, bytes).await;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@
 //! Recording is best effort: a node that crashes loses its queue, and below cluster version 4
 //! events never leave the queue.
 
-mod elections;
+pub(super) mod elections;
 mod pages;
 mod queue;
 mod range_deletes;

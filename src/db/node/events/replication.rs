@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::pages::PageRing;
 use super::{Event, EventKind, merge_copies, range_deletes};
-use crate::node::Node;
+use crate::node::Host;
 use crate::raft::DiskPressure;
 use crate::raft::blocking::offload;
 
@@ -34,14 +34,23 @@ pub struct EventList {
     pub warnings: Vec<String>,
 }
 
-impl Node {
+/// Writes this node's events to the meta group, and reads those of the cluster.
+pub struct EventLog {
+    host: Arc<Host>,
+}
+
+impl EventLog {
+    pub(in crate::node) fn new(host: &Arc<Host>) -> Arc<Self> {
+        Arc::new(Self { host: Arc::clone(host) })
+    }
+
     /// Writes queued events to the meta group, at a rate that a leaky bucket limits.
     pub(in crate::node) async fn replicate_events(self: Arc<Self>) {
         let mut empty_at = Instant::now();
         loop {
-            self.events().wait().await;
+            self.host.events().wait().await;
             if !self.may_write_events() {
-                sleep(self.settings.election_timeout).await;
+                sleep(self.host.settings.election_timeout).await;
                 continue;
             }
 
@@ -54,49 +63,49 @@ impl Node {
             for kind in EventKind::ALL {
                 if let Err(error) = self.write_events(kind).await {
                     tracing::debug!(%error, "cannot replicate events; will retry");
-                    sleep(self.settings.heartbeat_interval).await;
+                    sleep(self.host.settings.heartbeat_interval).await;
                     break;
                 }
             }
 
             // The next round needs the current pages, and must not propose without a quorum.
-            while !self.catch_up(self.settings.patience()).await {
-                sleep(self.settings.heartbeat_interval).await;
+            while !self.catch_up(self.host.settings.patience()).await {
+                sleep(self.host.settings.heartbeat_interval).await;
             }
         }
     }
 
     /// False while the disk is full, because the meta group would write into the disk's reserve.
     fn may_write_events(&self) -> bool {
-        self.has_capability(Capability::Events)
-            && self.settings.room.last_pressure() != DiskPressure::Full
+        self.host.has_capability(Capability::Events)
+            && self.host.settings.room.last_pressure() != DiskPressure::Full
     }
 
     /// Returns true once the local replica of the meta group has applied all committed writes.
     async fn catch_up(&self, limit: Duration) -> bool {
-        matches!(timeout(limit, self.meta.confirmed()).await, Ok(Ok(_)))
+        matches!(timeout(limit, self.host.meta.confirmed()).await, Ok(Ok(_)))
     }
 
     /// Writes one page of queued events. After a conflict with another node, the events stay queued.
     async fn write_events(&self, kind: EventKind) -> Result<()> {
-        let queued = self.events().queued(kind);
+        let queued = self.host.events().queued(kind);
         if queued.is_empty() {
             return Ok(());
         }
 
         let (change, appended) = self.read_pages(kind).await?.append(&queued);
-        let mut ticket = self.meta.route().propose_command(Command::from(change))?;
-        let outcome = timeout(self.settings.patience(), &mut ticket).await;
+        let mut ticket = self.host.meta.route().propose_command(Command::from(change))?;
+        let outcome = timeout(self.host.settings.patience(), &mut ticket).await;
         let outcome = outcome.unwrap_or_else(|_| Err(ticket.give_up()))?;
 
         if matches!(outcome, Outcome::Put { .. }) {
-            self.events().remove(kind, &queued[..appended]);
+            self.host.events().remove(kind, &queued[..appended]);
         }
         Ok(())
     }
 
     async fn read_pages(&self, kind: EventKind) -> Result<PageRing> {
-        let replica = self.meta.replica()?;
+        let replica = self.host.meta.replica()?;
         let read = move || replica.state().with_engine(|engine| PageRing::read(engine, kind));
         offload(read).await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
     }
@@ -106,7 +115,7 @@ impl Node {
         let flush = async {
             for kind in [EventKind::RangeDelete, EventKind::Restore, EventKind::History] {
                 while self.may_write_events()
-                    && !self.events().queued(kind).is_empty()
+                    && !self.host.events().queued(kind).is_empty()
                     && self.catch_up(FLUSH_TIMEOUT).await
                     && self.write_events(kind).await.is_ok()
                 {}
@@ -124,16 +133,16 @@ impl Node {
     pub async fn list_events(&self, kinds: &[EventKind]) -> Result<EventList> {
         // Read the queue first, so that an event that is replicated meanwhile is not missed.
         let mut events: Vec<_> =
-            kinds.iter().flat_map(|kind| self.events().queued(*kind)).collect();
+            kinds.iter().flat_map(|kind| self.host.events().queued(*kind)).collect();
 
         let mut warnings = Vec::new();
         if !self.catch_up(QUORUM_TIMEOUT).await {
             warnings.push(format!(
                 "node {} cannot reach a quorum of the meta group, so recent events of other nodes may be missing",
-                self.name()
+                self.host.name()
             ));
         }
-        if !self.has_capability(Capability::Events) {
+        if !self.host.has_capability(Capability::Events) {
             warnings.push(format!(
                 "below cluster version {}, a node lists only its own events since it started; run `kvstore cluster upgrade`",
                 Capability::Events.since()

@@ -32,9 +32,11 @@ use self::candidate::{Campaign, choose_candidate};
 use self::messages::{GroupTerm, POLL, Rank, Stance, Supporter};
 use self::silence::Silences;
 use self::suspicions::{HINT_DURATION_MIN, Suspicions};
-use super::Node;
 use super::leader_placement::{Fitness, placement_position};
 use crate::injected_bugs::{self, Bug};
+use crate::node::Host;
+use crate::node::health::HealthMonitor;
+use crate::node::leader_placement::LeaderBalancer;
 use crate::raft::Replica;
 use crate::raft::types::NodeName;
 
@@ -82,10 +84,31 @@ impl Failover {
     }
 }
 
-impl Node {
+/// Replaces the leaders of a crashed or silent peer before the election timeout.
+pub struct EarlyElections {
+    host: Arc<Host>,
+    health: Arc<HealthMonitor>,
+    leaders: Arc<LeaderBalancer>,
+    failover: Failover,
+}
+
+impl EarlyElections {
+    pub(in crate::node) fn new(
+        host: &Arc<Host>,
+        health: &Arc<HealthMonitor>,
+        leaders: &Arc<LeaderBalancer>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            health: Arc::clone(health),
+            leaders: Arc::clone(leaders),
+            failover: Failover::new(),
+        })
+    }
+
     /// Replaces the leaders on each peer that appears to have crashed.
     pub(super) async fn react_to_crash_hints(self: Arc<Self>) {
-        let hints = self.settings.transport.crash_hints();
+        let hints = self.host.settings.transport.crash_hints();
         let mut hinted = hints.subscribe();
         hinted.mark_changed();
 
@@ -120,18 +143,18 @@ impl Node {
         absent: &BTreeSet<NodeName>,
         is_suspected: impl Fn() -> bool,
     ) {
-        if !self.has_capability(Capability::FastFailover) {
+        if !self.host.has_capability(Capability::FastFailover) {
             return;
         }
 
         let mut groups = self.followers_of(suspect);
         while is_suspected()
             && !groups.is_empty()
-            && since.elapsed() < self.settings.election_timeout * POLL_TIMEOUTS
+            && since.elapsed() < self.host.settings.election_timeout * POLL_TIMEOUTS
         {
             // The timeout starts short, in case another voter is frozen, and grows for slow voters.
-            let timeout =
-                POLL_TIMEOUT_MIN.max(since.elapsed() * 2) + self.health.round_trip_allowance();
+            let timeout = POLL_TIMEOUT_MIN.max(since.elapsed() * 2)
+                + self.health.health_table.round_trip_allowance();
             let is_polled = |node: &NodeName| node != suspect && !absent.contains(node);
             let stances = self.poll_voters(&groups, is_polled, timeout).await;
             if !is_suspected() {
@@ -161,7 +184,7 @@ impl Node {
     /// Returns the local voters whose leader is on `peer`.
     fn followers_of(&self, peer: &NodeName) -> BTreeMap<GroupTerm, Arc<Replica>> {
         let mut followers = BTreeMap::new();
-        for (group, replica) in self.replicas.load().iter() {
+        for (group, replica) in self.host.replicas.load().iter() {
             if let Some(leader) = replica.followed_leader()
                 && replica.node_of(leader.node_id).as_ref() == Some(peer)
             {
@@ -185,9 +208,10 @@ impl Node {
                 requests.entry(node).or_default().push(*term);
             }
         }
-        requests.retain(|node, _| node != self.name() && is_polled(node));
+        requests.retain(|node, _| node != self.host.name() && is_polled(node));
 
-        let calls = requests.iter().map(|(peer, terms)| POLL.call(self, peer, terms, timeout));
+        let calls =
+            requests.iter().map(|(peer, terms)| POLL.call(&self.host, peer, terms, timeout));
         let responses = join_all(calls).await;
 
         let mut stances: BTreeMap<_, _> =
@@ -206,7 +230,7 @@ impl Node {
     }
 
     fn stance(&self, term: GroupTerm) -> Stance {
-        let Some(replica) = self.replica(term.group()) else { return Stance::Abstains };
+        let Some(replica) = self.host.replica(term.group()) else { return Stance::Abstains };
         if replica.log().vote().is_some_and(|vote| vote.leader_id > term.leader()) {
             return Stance::HasNewerVote;
         }
@@ -225,13 +249,17 @@ impl Node {
             return None;
         }
 
-        let state = self.meta.state()?;
+        let state = self.host.meta.state()?;
         let last = replica.log().last_log_id()?;
-        let is_stopping = self.stopping.is_cancelled();
+        let is_stopping = self.host.stopping.is_cancelled();
         let rank = Rank {
-            fitness: if is_stopping { Fitness::Unable } else { self.fitness(&state, self.name()) },
+            fitness: if is_stopping {
+                Fitness::Unable
+            } else {
+                self.leaders.fitness(&state, self.host.name())
+            },
             has_backlog: last.index.saturating_sub(replica.applied_index()) > APPLY_BACKLOG_MAX,
-            position: placement_position(&state, replica.group(), self.name()),
+            position: placement_position(&state, replica.group(), self.host.name()),
         };
 
         Some(Supporter {

@@ -20,9 +20,9 @@ use futures::stream::FuturesUnordered;
 use kvstore_net::peers::transport::Lane;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::EarlyElections;
 use super::suspicions::DAMPING_PERIOD;
 use crate::injected_bugs::{self, Bug};
-use crate::node::Node;
 use crate::node::coalesced_heartbeats::HEARTBEATS_PER_TIMEOUT;
 use crate::raft::Replica;
 use crate::raft::types::{NodeName, next_heartbeat};
@@ -58,7 +58,7 @@ struct LastHeartbeat {
     interval: Duration,
 }
 
-impl Node {
+impl EarlyElections {
     /// Replaces the leaders on each peer that goes silent.
     pub(in crate::node) async fn react_to_silence(self: Arc<Self>) {
         let mut watched = BTreeSet::new();
@@ -84,17 +84,17 @@ impl Node {
     /// Waits for the next heartbeat interval in which this node has peers.
     async fn next_silence_check(&self) {
         loop {
-            let version = self.meta.version();
-            if self.meta.state().is_some_and(|state| state.members.len() > 1) {
-                return next_heartbeat(self.settings.heartbeat_interval).await;
+            let version = self.host.meta.version();
+            if self.host.meta.state().is_some_and(|state| state.members.len() > 1) {
+                return next_heartbeat(self.host.settings.heartbeat_interval).await;
             }
-            self.meta.changed(version).await;
+            self.host.meta.changed(version).await;
         }
     }
 
     /// Returns the peers that lead local followers, all of which lack a heartbeat.
     fn overdue_peers(&self) -> Vec<(NodeName, LastHeartbeat)> {
-        let replicas = self.replicas.load();
+        let replicas = self.host.replicas.load();
         let overdue = replicas.values().filter(|replica| replica.is_leader_overdue());
         let peers: BTreeSet<_> =
             overdue.filter_map(|it| it.node_of(it.followed_leader()?.node_id)).collect();
@@ -103,9 +103,9 @@ impl Node {
             let followers: Vec<Arc<Replica>> = self.followers_of(&peer).into_values().collect();
             let received = followers.iter().map(|it| it.last_leader_contact()).max()?;
             let interval = if followers.iter().all(|replica| replica.is_asleep()) {
-                self.settings.election_timeout / HEARTBEATS_PER_TIMEOUT
+                self.host.settings.election_timeout / HEARTBEATS_PER_TIMEOUT
             } else {
-                self.settings.heartbeat_interval
+                self.host.settings.heartbeat_interval
             };
 
             let is_overdue = followers.iter().all(|replica| replica.is_leader_overdue());
@@ -116,7 +116,7 @@ impl Node {
 
     /// Pings `peer`, and starts its replacement if it stays silent. Returns `peer` at the end.
     async fn watch_overdue_peer(&self, peer: NodeName, last: LastHeartbeat) -> NodeName {
-        let timeout = self.settings.election_timeout;
+        let timeout = self.host.settings.election_timeout;
         let suspect_at =
             (last.received + last.interval + timeout).max(Instant::now() + timeout / 2);
         let timers_expire_at = last.received + timeout * 2;
@@ -157,7 +157,7 @@ impl Node {
         let followers = self.followers_of(leader);
         let mut voters: BTreeSet<_> = followers.values().flat_map(|it| it.voter_nodes()).collect();
         voters.remove(leader);
-        voters.remove(self.name());
+        voters.remove(self.host.name());
         voters
     }
 
@@ -177,8 +177,8 @@ impl Node {
     /// connection is closed, which does not show whether the peer is silent.
     async fn responds_by(&self, peer: &NodeName, deadline: Instant) -> bool {
         let pings = async {
-            while !self.settings.responds(peer).await {
-                sleep(self.settings.heartbeat_interval).await;
+            while !self.host.settings.responds(peer).await {
+                sleep(self.host.settings.heartbeat_interval).await;
             }
         };
         timeout_at(deadline, pings).await.is_ok()
@@ -188,7 +188,7 @@ impl Node {
     /// delay the first writes after an election by several round trips.
     async fn open_lanes(&self, voters: &BTreeSet<NodeName>, deadline: Instant) {
         let limit = deadline.saturating_duration_since(Instant::now());
-        let ping = |node, lane| self.settings.transport.call(node, lane, Bytes::new(), limit);
+        let ping = |node, lane| self.host.settings.transport.call(node, lane, Bytes::new(), limit);
         let pings = voters.iter().flat_map(|it| [ping(it, Lane::Entries), ping(it, Lane::Callers)]);
         let _ = timeout_at(deadline, join_all(pings)).await;
     }

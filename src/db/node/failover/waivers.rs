@@ -9,11 +9,17 @@ use bytes::Bytes;
 use futures::future::join_all;
 use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
 
+use super::EarlyElections;
 use super::messages::{GroupTerm, WAIVE, WaiverResponse};
-use crate::node::Node;
 use crate::raft::types::{NodeName, next_heartbeat};
 
-impl Node {
+impl EarlyElections {
+    /// Lets this node's leaders waive their leases, so that a failover need not wait for them. Lease
+    /// reads then use ReadIndex. Must be called before the node receives messages or starts its tasks.
+    pub fn disable_lease_reads(&self) {
+        self.failover.enable_waivers();
+    }
+
     /// Requests a waiver from each leader once per term, unless this node allows lease reads. The
     /// same request, possibly without terms, fetches the uptime of a peer that has returned.
     pub(in crate::node) async fn collect_lease_waivers(self: Arc<Self>) {
@@ -21,9 +27,9 @@ impl Node {
             state.members.len() > 1 && state.has_capability(Capability::FastFailover)
         };
         loop {
-            let version = self.meta.version();
-            let Some(state) = self.meta.state().filter(can_fail_over) else {
-                self.meta.changed(version).await;
+            let version = self.host.meta.version();
+            let Some(state) = self.host.meta.state().filter(can_fail_over) else {
+                self.host.meta.changed(version).await;
                 continue;
             };
 
@@ -32,13 +38,13 @@ impl Node {
                 requests.entry(peer.clone()).or_default();
             }
             requests.retain(|peer, _| {
-                peer != self.name()
+                peer != self.host.name()
                     && state.members.contains_key(peer)
-                    && self.settings.transport.reaches(peer)
+                    && self.host.settings.transport.reaches(peer)
             });
 
             join_all(requests.iter().map(|(peer, terms)| self.request_waivers(peer, terms))).await;
-            next_heartbeat(self.settings.heartbeat_interval).await;
+            next_heartbeat(self.host.settings.heartbeat_interval).await;
         }
     }
 
@@ -49,7 +55,7 @@ impl Node {
             return missing;
         }
 
-        for (group, replica) in self.replicas.load().iter() {
+        for (group, replica) in self.host.replicas.load().iter() {
             if let Some(leader) = replica.followed_leader()
                 && replica.waiver_response(leader).is_none()
                 && let Some(node) = replica.node_of(leader.node_id)
@@ -61,13 +67,13 @@ impl Node {
     }
 
     async fn request_waivers(&self, peer: &NodeName, terms: &[GroupTerm]) {
-        let timeout = self.settings.election_timeout;
-        let response = WAIVE.call(self, peer, &terms.to_vec(), timeout).await;
+        let timeout = self.host.settings.election_timeout;
+        let response = WAIVE.call(&self.host, peer, &terms.to_vec(), timeout).await;
         let Ok(WaiverResponse { waived, uptime }) = response else { return };
 
         self.failover.suspicions.lock().record_uptime(peer, uptime);
         for (term, is_waived) in terms.iter().zip(waived) {
-            if let Some(replica) = self.replica(term.group()) {
+            if let Some(replica) = self.host.replica(term.group()) {
                 replica.record_waiver_response(term.leader(), is_waived);
             }
         }
@@ -77,7 +83,7 @@ impl Node {
     pub(in crate::node) fn respond_with_waivers(&self, payload: &[u8]) -> Option<Bytes> {
         let waive = |term: &GroupTerm| {
             self.failover.waives_leases()
-                && self.replica(term.group()).is_some_and(|it| it.waive_lease(term.leader()))
+                && self.host.replica(term.group()).is_some_and(|it| it.waive_lease(term.leader()))
         };
         WAIVE.respond(payload, |terms| WaiverResponse {
             waived: terms.iter().map(waive).collect(),

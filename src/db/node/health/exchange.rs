@@ -11,17 +11,17 @@ use kvstore_core::cluster::ClusterState;
 use kvstore_net::peers::transport::Lane;
 use tokio::time::Instant;
 
-use super::Node;
+use super::HealthMonitor;
 use super::history::LONG_DELAY;
 use super::throughput::detect_overload;
 use crate::raft::health::{HealthReport, REPORT_TTL};
 use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::types::{GroupId, NodeName, spawn};
 
-impl Node {
+impl HealthMonitor {
     /// Sends this node's report to the members for which it is due, or to all if `is_urgent`.
     pub(super) fn exchange_health(self: &Arc<Self>, state: &ClusterState, is_urgent: bool) {
-        let envelope = Envelope::of_caller(self.settings.cluster, GroupId::META);
+        let envelope = Envelope::of_caller(self.host.settings.cluster, GroupId::META);
 
         for peer in state.members.keys() {
             if !self.links.lock().meter(peer).is_some_and(|link| link.begin_request(is_urgent)) {
@@ -31,8 +31,8 @@ impl Node {
             let is_down = self.connectivity_of(peer).is_none();
             let request = Request::Ask(self.encode_report(peer)).encode(&envelope);
             let sent = Instant::now();
-            let call = self.settings.transport.call(peer, Lane::Control, request, REPORT_TTL);
-            let node = Arc::downgrade(self);
+            let call = self.host.settings.transport.call(peer, Lane::Control, request, REPORT_TTL);
+            let monitor = Arc::downgrade(self);
             let peer = peer.clone();
             spawn(async move {
                 let start_delay = sent.elapsed();
@@ -43,19 +43,21 @@ impl Node {
                     detect_overload(call, Duration::ZERO).await
                 };
                 let round_trip = sent.elapsed();
-                let Some(node) = node.upgrade() else { return };
+                let Some(monitor) = monitor.upgrade() else { return };
 
                 if let Ok(reply) = reply
                     && let Some(Reply::Told(payload)) = Reply::decode(&reply)
                 {
-                    let peer_samples = node.record_report(&peer, &payload);
+                    let peer_samples = monitor.record_report(&peer, &payload);
                     let was_busy = round_trip >= LONG_DELAY
-                        && (is_overloaded || start_delay > round_trip / 3 || node.sends_snapshot());
-                    if let Some(link) = node.links.lock().meter(&peer) {
+                        && (is_overloaded
+                            || start_delay > round_trip / 3
+                            || monitor.sends_snapshot());
+                    if let Some(link) = monitor.links.lock().meter(&peer) {
                         link.record_response(round_trip, peer_samples);
                         link.jitter_meter.record(round_trip, was_busy);
                     }
-                } else if let Some(link) = node.links.lock().meter(&peer) {
+                } else if let Some(link) = monitor.links.lock().meter(&peer) {
                     link.probes.failures.fetch_add(1, Ordering::Relaxed);
                 }
             });
@@ -73,13 +75,13 @@ impl Node {
         let HealthReport { health, network } = HealthReport::decode(payload)?;
         let samples = network.as_ref().map(|network| network.samples);
 
-        self.health.record_peer(from, health);
+        self.health_table.record_peer(from, health);
         self.links.lock().record_report(from, network);
         samples
     }
 
     fn encode_report(&self, recipient: &NodeName) -> Bytes {
-        let Some(health) = self.health.own() else { return Bytes::new() };
+        let Some(health) = self.health_table.own() else { return Bytes::new() };
         let network = self.compares_links().then(|| self.links.lock().report_for(recipient));
         HealthReport { health, network }.encode()
     }

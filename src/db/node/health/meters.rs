@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::Node;
+use super::Host;
 use crate::raft::DiskPressure;
 use crate::raft::blocking::has_threads;
 use crate::raft::health::HealthSample;
@@ -66,21 +66,21 @@ impl Meters {
         Self { syncs: Arc::default(), sleeps, last_probe: None, awaited: BTreeMap::new() }
     }
 
-    pub(super) fn sample(&mut self, node: &Node) -> HealthSample {
-        let apply_delay = self.apply_delay(node);
+    pub(super) fn sample(&mut self, host: &Host) -> HealthSample {
+        let apply_delay = self.apply_delay(host);
         HealthSample {
             apply_delay,
             sync_latency: self.syncs.lock().read(),
             scheduling_delay: self.sleeps.lock().read().saturating_sub(SCHEDULING_PROBE),
-            is_disk_full: node.settings.room.pressure() == DiskPressure::Full,
+            is_disk_full: host.settings.room.pressure() == DiskPressure::Full,
         }
     }
 
     /// Returns the longest time for which a voter has made no progress with its committed entries.
     /// The age of the backlog would also count overload, and catching up after a restart.
-    fn apply_delay(&mut self, node: &Node) -> Duration {
+    fn apply_delay(&mut self, host: &Host) -> Duration {
         let previous = std::mem::take(&mut self.awaited);
-        for (group, replica) in node.replicas.load().iter() {
+        for (group, replica) in host.replicas.load().iter() {
             let Some(next) = replica.next_to_apply() else { continue };
             let pending = previous.get(group).filter(|(index, _)| *index == next);
             self.awaited.insert(*group, pending.copied().unwrap_or((next, Instant::now())));
@@ -91,8 +91,8 @@ impl Meters {
 
     /// Starts a timed write to the Raft log, if one is due. Under load the probe shares a sync with
     /// the entries.
-    pub(super) fn probe_disk(&mut self, node: &Node, is_urgent: bool) {
-        let entries = node.replicas.load().values().map(|replica| replica.last_index()).sum();
+    pub(super) fn probe_disk(&mut self, host: &Host, is_urgent: bool) {
+        let entries = host.replicas.load().values().map(|replica| replica.last_index()).sum();
         let is_idle =
             |(at, before): (Instant, u64)| before == entries && at.elapsed() < IDLE_PROBE_INTERVAL;
         let is_due = is_urgent || !self.last_probe.is_some_and(is_idle);
@@ -100,8 +100,8 @@ impl Meters {
             return;
         }
         // The space that remains in the log of an exhausted disk is needed for votes.
-        let has_space = node.settings.room.has_log_space();
-        let Some(meta) = node.replica(GroupId::META).filter(|_| has_space) else { return };
+        let has_space = host.settings.room.has_log_space();
+        let Some(meta) = host.replica(GroupId::META).filter(|_| has_space) else { return };
 
         self.last_probe = Some((Instant::now(), entries));
         self.syncs.lock().start();

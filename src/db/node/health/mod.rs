@@ -27,15 +27,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(super) use self::connectivity::LinkMonitor;
 use self::detector::Detector;
 use self::meters::Meters;
 use self::probes::ProbeCounts;
-use super::Node;
 use crate::injected_bugs::{self, Bug};
-use crate::raft::health::{Connectivity, Degradation, LinkHealth, NodeHealth};
+use crate::node::Host;
+use crate::raft::health::{Connectivity, Degradation, HealthTable, LinkHealth, NodeHealth};
 use crate::raft::types::{NodeName, next_heartbeat};
 
 /// Interval between two samples. It is a multiple of the default heartbeat interval, so that both
@@ -45,12 +46,31 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
 /// A node compares itself only with reports that are younger than this.
 const COMPARISON_AGE_MAX: Duration = Duration::from_millis(1_500);
 
-impl Node {
+/// Assesses this node and its links, and exchanges the results with the other nodes.
+pub struct HealthMonitor {
+    pub(super) host: Arc<Host>,
+    pub(super) health_table: Arc<HealthTable>,
+    pub(super) links: Mutex<LinkMonitor>,
+}
+
+impl HealthMonitor {
+    pub(in crate::node) fn new(host: &Arc<Host>, health_table: &Arc<HealthTable>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            health_table: Arc::clone(health_table),
+            links: Mutex::default(),
+        })
+    }
+
     /// Returns the network faults of a member, which may be this node, or `None` if the member is
     /// unreachable.
     pub(super) fn connectivity_of(&self, node: &NodeName) -> Option<Connectivity> {
         let links = self.links.lock();
-        if node == self.name() { Some(links.connectivity()) } else { links.connectivity_of(node) }
+        if node == self.host.name() {
+            Some(links.connectivity())
+        } else {
+            links.connectivity_of(node)
+        }
     }
 
     /// Returns false if the link to the peer `node` is down or has failed recently.
@@ -61,29 +81,29 @@ impl Node {
     /// Monitors this node's health whenever it has peers that report theirs.
     pub(super) async fn monitor_health(self: Arc<Self>) {
         loop {
-            let version = self.meta.version();
+            let version = self.host.meta.version();
             if self.monitored_cluster().is_none() {
-                self.meta.changed(version).await;
+                self.host.meta.changed(version).await;
                 continue;
             }
 
             let mut meters = Meters::start();
             let mut detector = Detector::default();
             while let Some(state) = self.monitored_cluster() {
-                self.health.suspension.tick();
+                self.health_table.suspension.tick();
                 self.assess_health(&state, &mut meters, &mut detector);
                 next_heartbeat(SAMPLE_INTERVAL).await;
             }
 
-            self.health.suspension.stop();
-            self.health.set_own(None);
-            self.health.set_link_faults(BTreeMap::new());
+            self.health_table.suspension.stop();
+            self.health_table.set_own(None);
+            self.health_table.set_link_faults(BTreeMap::new());
             *self.links.lock() = LinkMonitor::default();
         }
     }
 
     fn monitored_cluster(&self) -> Option<Arc<ClusterState>> {
-        let state = self.meta.state()?;
+        let state = self.host.meta.state()?;
         let is_monitored = state.members.len() > 1
             && state.has_capability(Capability::NodeHealth)
             && !injected_bugs::is(Bug::UnmonitoredHealth);
@@ -103,18 +123,19 @@ impl Node {
     ) {
         let peers = self.replica_peers(state).into_iter();
         let peers: Vec<_> =
-            peers.map(|node| self.health.peer_within(node, COMPARISON_AGE_MAX)).collect();
-        let degraded = state.members.keys().filter(|node| self.health.is_peer_degraded(node));
+            peers.map(|node| self.health_table.peer_within(node, COMPARISON_AGE_MAX)).collect();
+        let degraded = state.members.keys().filter(|node| self.health_table.is_peer_degraded(node));
         let may_withdraw = 2 * (degraded.count() + 1) < state.members.len();
 
-        let previous = self.health.own().unwrap_or_default();
-        let current = detector.assess(meters.sample(self), &peers, may_withdraw, Instant::now());
-        self.health.set_own(Some(current));
+        let previous = self.health_table.own().unwrap_or_default();
+        let current =
+            detector.assess(meters.sample(&self.host), &peers, may_withdraw, Instant::now());
+        self.health_table.set_own(Some(current));
         log_transition(previous, current);
 
         // A comparison needs fresh measurements on both sides, even in an idle cluster.
         let is_urgent = needs_attention(&previous) || needs_attention(&current);
-        meters.probe_disk(self, is_urgent || peers.iter().flatten().any(needs_attention));
+        meters.probe_disk(&self.host, is_urgent || peers.iter().flatten().any(needs_attention));
 
         let has_changed = self.assess_links(state);
         let has_jitter = self.links.lock().has_suspect_jitter();
@@ -123,13 +144,13 @@ impl Node {
 
     /// Samples the links. Returns true if this node's network faults have changed.
     fn assess_links(&self, state: &ClusterState) -> bool {
-        let delivered_bytes = self.delivered_bytes(state);
+        let delivered_bytes = delivered_bytes(&self.host, state);
         let mut links = self.links.lock();
         let previous = links.connectivity();
-        links.sample(&delivered_bytes, &self.health);
-        links.assess(self.name());
+        links.sample(&delivered_bytes, &self.health_table);
+        links.assess(self.host.name());
         let current = links.connectivity();
-        self.health.set_link_faults(links.faults());
+        self.health_table.set_link_faults(links.faults());
         drop(links);
         self.publish_round_trip_allowance();
 
@@ -139,40 +160,38 @@ impl Node {
         current != previous
     }
 
-    /// Returns the transport's count of delivered bytes for each other member.
-    fn delivered_bytes<'a>(&self, state: &'a ClusterState) -> BTreeMap<&'a NodeName, u64> {
-        let peers = state.members.keys().filter(|node| *node != self.name());
-        peers.map(|node| (node, self.settings.transport.delivered_bytes(node))).collect()
-    }
-
     /// Returns the nodes that vote in a shard together with this node, and therefore have a similar
     /// load. If there are none, returns all other members.
     fn replica_peers<'a>(&self, state: &'a ClusterState) -> BTreeSet<&'a NodeName> {
         let shards = state.numbered().map(|(_, shard)| &shard.voters);
-        let shared = shards.filter(|voters| voters.values().any(|node| node == self.name()));
+        let shared = shards.filter(|voters| voters.values().any(|node| node == self.host.name()));
         let mut peers: BTreeSet<_> = shared.flat_map(|voters| voters.values()).collect();
         if peers.len() <= 1 {
             peers = state.members.keys().collect();
         }
 
-        peers.remove(self.name());
+        peers.remove(self.host.name());
         peers
     }
 
     /// Returns the latest health report of a member, which may be this node. There is none for a
     /// node that is down or standalone, or below cluster version 4.
     pub fn health_of(&self, node: &NodeName) -> Option<NodeHealth> {
-        if node == self.name() { self.health.own() } else { self.health.peer(node) }
+        if node == self.host.name() {
+            self.health_table.own()
+        } else {
+            self.health_table.peer(node)
+        }
     }
 
     /// Returns why this node is degraded, if it is. Costs one atomic load on a healthy node.
     pub fn degradation(&self) -> Option<Degradation> {
-        self.health.degradation()
+        self.health_table.degradation()
     }
 
     /// Returns why this node turns its clients away, if it does.
     pub fn withdrawal(&self) -> Option<Degradation> {
-        self.degradation().filter(|_| self.health.own().is_some_and(|own| own.is_withdrawn))
+        self.degradation().filter(|_| self.health_table.own().is_some_and(|own| own.is_withdrawn))
     }
 
     /// Returns this node's view of its link to each other member. Empty below cluster version 4, and
@@ -222,4 +241,10 @@ fn log_connectivity(connectivity: Connectivity) {
             "this node is badly connected; transferring its leaderships to better connected nodes"
         );
     }
+}
+
+/// Returns the transport's count of delivered bytes for each other member.
+fn delivered_bytes<'a>(host: &Host, state: &'a ClusterState) -> BTreeMap<&'a NodeName, u64> {
+    let peers = state.members.keys().filter(|node| *node != host.name());
+    peers.map(|node| (node, host.settings.transport.delivered_bytes(node))).collect()
 }

@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::connectivity::THROUGHPUT_FLOOR;
 use super::link::ROUND_TRIP_FLOOR;
-use super::{Node, SAMPLE_INTERVAL};
+use super::{HealthMonitor, SAMPLE_INTERVAL, delivered_bytes};
+use crate::node::Host;
 use crate::raft::ask::AskKind;
 use crate::raft::message::{Envelope, Request};
 use crate::raft::types::{GroupId, NodeName, next_heartbeat};
@@ -50,34 +51,34 @@ const OVERLOAD_PROBE: Duration = Duration::from_millis(10);
 
 /// Measures the rate at which a node delivers bytes to all of its peers.
 struct RateMeter<'a> {
-    node: &'a Node,
+    host: &'a Host,
     started: Instant,
     bytes_before: u64,
 }
 
 impl<'a> RateMeter<'a> {
-    fn start(node: &'a Node) -> Self {
-        Self { node, started: Instant::now(), bytes_before: Self::total_bytes(node) }
+    fn start(host: &'a Host) -> Self {
+        Self { host, started: Instant::now(), bytes_before: Self::total_bytes(host) }
     }
 
-    fn total_bytes(node: &Node) -> u64 {
-        node.meta.state().map_or(0, |state| node.delivered_bytes(&state).values().sum())
+    fn total_bytes(host: &Host) -> u64 {
+        host.meta.state().map_or(0, |state| delivered_bytes(host, &state).values().sum())
     }
 
     fn bytes_per_second(&self) -> u64 {
-        let bytes = Self::total_bytes(self.node).saturating_sub(self.bytes_before);
+        let bytes = Self::total_bytes(self.host).saturating_sub(self.bytes_before);
         let rate = u128::from(bytes) * 1_000_000 / self.started.elapsed().as_micros().max(1);
         u64::try_from(rate).unwrap_or(u64::MAX)
     }
 }
 
-impl Node {
+impl HealthMonitor {
     /// Keeps this node's throughput measured for as long as a comparison needs it.
     pub(in crate::node) async fn monitor_throughput(self: Arc<Self>) {
         loop {
-            let version = self.meta.version();
+            let version = self.host.meta.version();
             self.measure_on_demand().await;
-            self.meta.changed(version).await;
+            self.host.meta.changed(version).await;
         }
     }
 
@@ -90,7 +91,7 @@ impl Node {
         let mut pause = Duration::ZERO;
 
         while self.compares_links() {
-            let traffic = RateMeter::start(self);
+            let traffic = RateMeter::start(&self.host);
             next_heartbeat(SAMPLE_INTERVAL).await;
 
             let has_long_round_trips = self.links.lock().has_long_round_trips();
@@ -123,12 +124,12 @@ impl Node {
     /// Returns true if this node is replicating entries, and a message behind them reaches no
     /// follower promptly. With short or fair queues, the other lanes do not show such a backlog.
     async fn is_congested(&self) -> bool {
-        let mut leaders = self.replicas().into_iter().filter(|replica| replica.is_leader());
+        let mut leaders = self.host.replicas().into_iter().filter(|replica| replica.is_leader());
         let Some(leader) = leaders.find(|it| it.last_index() > it.applied_index()) else {
             return false;
         };
         let mut followers = leader.voter_nodes();
-        followers.remove(self.name());
+        followers.remove(self.host.name());
         if followers.is_empty() {
             return false;
         }
@@ -142,7 +143,7 @@ impl Node {
     /// the result, so it discards a result that its own work may have lowered.
     async fn measure_throughput(&self, has_symptoms: bool) -> Option<u64> {
         let mut peers = self.links.lock().probe_targets();
-        peers.retain(|node| self.health.peer(node).is_some_and(|it| !it.sample.is_stalled()));
+        peers.retain(|node| self.health_table.peer(node).is_some_and(|it| !it.sample.is_stalled()));
         if peers.is_empty() {
             return None;
         }
@@ -159,11 +160,11 @@ impl Node {
     }
 
     pub(super) fn sends_snapshot(&self) -> bool {
-        self.replicas.load().values().any(|replica| replica.sends_snapshot())
+        self.host.replicas.load().values().any(|replica| replica.sends_snapshot())
     }
 
     async fn probe_peers(&self, peers: &[NodeName]) -> Result<u64, Failure> {
-        let overall = RateMeter::start(self);
+        let overall = RateMeter::start(&self.host);
         let mut rate = 0;
 
         let probing = async {
@@ -198,7 +199,7 @@ impl Node {
         let mut rate = 0;
 
         for _ in (0..SERIES_PROBES_MAX).take_while(|_| Instant::now() < deadline) {
-            let meter = RateMeter::start(self);
+            let meter = RateMeter::start(&self.host);
             self.send_probe(node, padding).await?;
             rate = meter.bytes_per_second();
             if meter.started.elapsed() < ROUND_TRIP_FLOOR {
@@ -211,12 +212,12 @@ impl Node {
     async fn send_probe(&self, node: &NodeName, padding: usize) -> Result<(), Failure> {
         let mut payload = vec![0; 1 + padding];
         payload[0] = AskKind::LinkProbe as u8;
-        let envelope = Envelope::of_caller(self.settings.cluster, GroupId::META);
+        let envelope = Envelope::of_caller(self.host.settings.cluster, GroupId::META);
         let request = Request::Ask(payload.into()).encode(&envelope);
 
         // Callers give up earlier, because a timeout in the transport may close the lane.
         let limit = MEASUREMENT_TIMEOUT * 2;
-        self.settings.transport.call(node, Lane::Entries, request, limit).await.map(drop)
+        self.host.settings.transport.call(node, Lane::Entries, request, limit).await.map(drop)
     }
 }
 

@@ -4,16 +4,19 @@
 mod limits;
 mod watchlist;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvstore_core::error::{Error, Reason, Result};
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
 pub(crate) use self::limits::{Fullness, ReachedLimits, is_notable, known_usage};
 pub use self::watchlist::TenantCounts;
 pub(crate) use self::watchlist::{Verdict, Watchlist};
-use super::Node;
 use super::peer_rpc::{Encoding, PeerRpc};
+use crate::node::Host;
+use crate::node::health::HealthMonitor;
 use crate::raft::ask::AskKind;
 
 const RPC: PeerRpc<TenantReport, ReportReceipt> =
@@ -51,16 +54,32 @@ pub(crate) struct ReportReceipt {
     pub(crate) overflowed: bool,
 }
 
-impl Node {
+/// Collects the reports of tenants that may be near a quota.
+pub struct TenantWatch {
+    host: Arc<Host>,
+    health: Arc<HealthMonitor>,
+    /// The tenants that may be near a quota, while this node leads the meta group.
+    watchlist: Mutex<Watchlist>,
+}
+
+impl TenantWatch {
+    pub(in crate::node) fn new(host: &Arc<Host>, health: &Arc<HealthMonitor>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            health: Arc::clone(health),
+            watchlist: Mutex::default(),
+        })
+    }
+
     /// Returns the meta group's term, as far as this node knows.
     pub(crate) fn meta_term(&self) -> u64 {
-        self.meta.route().local_replica().map_or(0, |replica| replica.status().term)
+        self.host.meta.route().local_replica().map_or(0, |replica| replica.status().term)
     }
 
     /// Returns the watchlist if this node is the coordinator. Each term starts with an empty list.
     pub(crate) fn watchlist(&self) -> Option<MutexGuard<'_, Watchlist>> {
         let term = self.meta_term();
-        let is_coordinator = self.meta.is_led_here();
+        let is_coordinator = self.host.meta.is_led_here();
 
         let mut watchlist = self.watchlist.lock();
         watchlist.enter_term(term);
@@ -69,12 +88,13 @@ impl Node {
 
     /// Sends `report` to the coordinator.
     pub(crate) async fn report_tenants(&self, report: TenantReport) -> Result<ReportReceipt> {
-        let Some(leader) = self.meta.route().leader_elsewhere() else {
+        let Some(leader) = self.host.meta.route().leader_elsewhere() else {
             return Ok(self.receive_tenants(report));
         };
 
-        let timeout = self.settings.election_timeout + self.round_trip_allowance(&leader);
-        let receipt = RPC.transfer(self, &leader, &report, timeout).await;
+        let timeout =
+            self.host.settings.election_timeout + self.health.round_trip_allowance(&leader);
+        let receipt = RPC.transfer(&self.host, &leader, &report, timeout).await;
         receipt.map_err(|cause| Error::new(Reason::NoLeader, cause))
     }
 
@@ -89,6 +109,6 @@ impl Node {
     /// Counts the tenants that are near or at a limit. Only the coordinator knows any.
     pub fn tenant_counts(&self) -> TenantCounts {
         let counts = self.watchlist.lock().counts();
-        if self.meta.is_led_here() { counts } else { TenantCounts::default() }
+        if self.host.meta.is_led_here() { counts } else { TenantCounts::default() }
     }
 }

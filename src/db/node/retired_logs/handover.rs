@@ -11,11 +11,10 @@ use kvstore_core::cluster::{ChangePosition, ClusterState, NodeLifecycle, NodeNam
 use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
-use super::Passes;
 use super::messages::{INVENTORY, Inventory};
 use super::reads::peer_timeout;
+use super::{Passes, RetiredLogs};
 use crate::injected_bugs::{self, Bug};
-use crate::node::Node;
 
 /// A leaving holder is released after this many election timeouts, even if no node took its logs.
 const HANDOVER_TIMEOUTS: u32 = 300;
@@ -23,16 +22,16 @@ const HANDOVER_TIMEOUTS: u32 = 300;
 /// A leaving holder is released once it has not responded for this many election timeouts.
 const SILENCE_TIMEOUTS: u32 = 30;
 
-impl Node {
+impl RetiredLogs {
     /// Responds to an encoded request for the [`Inventory`].
     pub(in crate::node) fn respond_with_log_inventory(&self, payload: &[u8]) -> Option<Bytes> {
         INVENTORY.respond(payload, |()| local_inventory(self))
     }
 }
 
-fn local_inventory(node: &Node) -> Inventory {
-    let replicas = node.replicas().iter().map(|replica| replica.group().0).collect();
-    let copies = node.retired_logs.copies.ends().iter().map(|(shard, _)| shard.0).collect();
+fn local_inventory(logs: &RetiredLogs) -> Inventory {
+    let replicas = logs.host.replicas().iter().map(|replica| replica.group().0).collect();
+    let copies = logs.copies.ends().iter().map(|(shard, _)| shard.0).collect();
     Inventory { copies, replicas }
 }
 
@@ -44,14 +43,14 @@ struct Census<'a> {
 }
 
 impl<'a> Census<'a> {
-    async fn take(node: &Node, state: &'a ClusterState) -> Self {
+    async fn take(logs: &RetiredLogs, state: &'a ClusterState) -> Self {
         let mut calls = Vec::new();
         for peer in state.members.keys().filter(|name| state.is_log_holder(name)) {
             calls.push(async move {
-                if peer == node.name() {
-                    return (peer, Some(local_inventory(node)));
+                if peer == logs.host.name() {
+                    return (peer, Some(local_inventory(logs)));
                 }
-                (peer, INVENTORY.call(node, peer, &(), peer_timeout(node)).await.ok())
+                (peer, INVENTORY.call(&logs.host, peer, &(), peer_timeout(logs)).await.ok())
             });
         }
         Self { state, inventories: join_all(calls).await.into_iter().collect() }
@@ -97,19 +96,19 @@ fn successors(state: &ClusterState, shard: ShardId) -> &[NodeName] {
 
 /// Returns the logs that this node must fetch, because they have too few copies.
 pub(super) async fn logs_to_adopt(
-    node: &Node,
+    logs: &RetiredLogs,
     state: &ClusterState,
 ) -> Vec<(ShardId, ChangePosition)> {
-    let mut logs = state.retired_logs();
-    logs.retain(|(shard, _)| {
-        successors(state, *shard).contains(node.name()) && node.retired_logs.lacks(*shard)
+    let mut wanted = state.retired_logs();
+    wanted.retain(|(shard, _)| {
+        successors(state, *shard).contains(logs.host.name()) && logs.lacks(*shard)
     });
 
-    if !logs.is_empty() {
-        let census = Census::take(node, state).await;
-        logs.retain(|(shard, _)| census.needs_copies(*shard));
+    if !wanted.is_empty() {
+        let census = Census::take(logs, state).await;
+        wanted.retain(|(shard, _)| census.needs_copies(*shard));
     }
-    logs
+    wanted
 }
 
 /// The timers of a leaving holder.
@@ -119,20 +118,20 @@ struct Departure {
 }
 
 /// Releases the leaving holders while this node leads the meta group, until the task is cancelled.
-pub(super) async fn release_holders(node: &Node) {
-    let election_timeout = node.settings.election_timeout;
+pub(super) async fn release_holders(logs: &RetiredLogs) {
+    let election_timeout = logs.host.settings.election_timeout;
     let mut departures = BTreeMap::<NodeName, Departure>::new();
     let mut passes = Passes::default();
     let mut leaving = Vec::<NodeName>::new();
     loop {
-        let state = passes.next(node, !leaving.is_empty()).await;
+        let state = passes.next(logs, !leaving.is_empty()).await;
         leaving = state.members.keys().filter(|name| is_leaving(&state, name)).cloned().collect();
-        if leaving.is_empty() || !node.meta.is_led_here() {
+        if leaving.is_empty() || !logs.host.meta.is_led_here() {
             departures.clear();
             continue;
         }
 
-        let census = Census::take(node, &state).await;
+        let census = Census::take(logs, &state).await;
         let now = Instant::now();
         departures.retain(|name, _| leaving.contains(name));
         for name in &leaving {
@@ -143,12 +142,12 @@ pub(super) async fn release_holders(node: &Node) {
             }
 
             if census.is_redundant(name) || injected_bugs::is(Bug::LeaveWithoutLogHandover) {
-                release(node, &state, name).await;
+                release(logs, &state, name).await;
             } else if now - departure.started >= election_timeout * HANDOVER_TIMEOUTS
                 || now - departure.responded >= election_timeout * SILENCE_TIMEOUTS
             {
                 tracing::warn!(node = %name, "a leaving node could not hand over its retired change logs");
-                release(node, &state, name).await;
+                release(logs, &state, name).await;
             }
         }
     }
@@ -159,14 +158,14 @@ fn is_leaving(state: &ClusterState, name: &NodeName) -> bool {
 }
 
 /// Releases `holder`, unless a switch or a change of the members has outdated the state `counted`.
-async fn release(node: &Node, counted: &ClusterState, holder: &NodeName) {
+async fn release(logs: &RetiredLogs, counted: &ClusterState, holder: &NodeName) {
     let release = |state: &mut ClusterState| {
         if state.placement.epoch == counted.placement.epoch {
             state.release_log_holder(holder);
         }
         Ok(())
     };
-    if let Err(error) = node.meta.change(release).await {
+    if let Err(error) = logs.host.meta.change(release).await {
         tracing::debug!(%error, "failed to release a holder of retired change logs; will retry");
     }
 }

@@ -11,8 +11,8 @@ use tokio::time::{Instant, timeout};
 
 use super::messages::{Availability, ReadRequest};
 use super::reads::{PAGE_BYTES, read_anywhere};
-use super::{Passes, handover};
-use crate::node::{Node, is_engine_of};
+use super::{Passes, RetiredLogs, handover};
+use crate::node::is_engine_of;
 use crate::raft::DiskPressure;
 use crate::raft::blocking::{blocking, offload};
 use crate::raft::types::GroupId;
@@ -27,12 +27,12 @@ const LAGGING_TIMEOUTS: u32 = 60;
 const RECOUNT_TIMEOUTS: u32 = 30;
 
 /// Runs until the task is cancelled.
-pub(super) async fn run(node: &Node) {
-    let mut keeper = Keeper { node, lagging_since: BTreeMap::new(), counted: None };
+pub(super) async fn run(logs: &RetiredLogs) {
+    let mut keeper = Keeper { logs, lagging_since: BTreeMap::new(), counted: None };
     let mut passes = Passes::default();
     let mut has_work = false;
     loop {
-        let state = passes.next(node, has_work).await;
+        let state = passes.next(logs, has_work).await;
         keeper.discard_obsolete(&state).await;
         keeper.copy_sources(&state).await;
         if keeper.is_space_low() {
@@ -41,7 +41,7 @@ pub(super) async fn run(node: &Node) {
             keeper.replace_lost_copies(&state).await;
         }
 
-        let copies = &node.retired_logs.copies;
+        let copies = &logs.copies;
         if copies.has_leftovers() {
             blocking(|| copies.remove_leftovers());
         }
@@ -51,7 +51,7 @@ pub(super) async fn run(node: &Node) {
 }
 
 struct Keeper<'a> {
-    node: &'a Node,
+    logs: &'a RetiredLogs,
     lagging_since: BTreeMap<ShardId, Instant>,
     /// When this node last found that it needs no further copy.
     counted: Option<(Epoch, Instant)>,
@@ -60,8 +60,7 @@ struct Keeper<'a> {
 impl Keeper<'_> {
     /// Discards the local copies that are corrupt or have been released.
     async fn discard_obsolete(&mut self, state: &ClusterState) {
-        let node = self.node;
-        let logs = &node.retired_logs;
+        let logs = self.logs;
         self.lagging_since.retain(|shard, _| state.retired_log(*shard).is_some());
         logs.abandoned.lock().retain(|shard| state.retired_log(*shard).is_some());
         logs.recent_holders.lock().retain(|shard, _| state.retired_log(*shard).is_some());
@@ -75,14 +74,15 @@ impl Keeper<'_> {
 
         let obsolete = |state: &ClusterState| {
             let mut copies = logs.copies.ends();
-            if state.is_log_holder(node.name()) {
+            if state.is_log_holder(logs.host.name()) {
                 copies.retain(|(shard, end)| state.retired_log(*shard) != Some(*end));
             }
             copies
         };
         // After a restart, the cached state may be older than the copies.
         if !obsolete(state).is_empty()
-            && let Ok(Ok(state)) = timeout(node.settings.patience(), node.meta.confirmed()).await
+            && let Ok(Ok(state)) =
+                timeout(logs.host.settings.patience(), logs.host.meta.confirmed()).await
         {
             for (shard, _) in obsolete(&state) {
                 blocking(|| logs.copies.discard(shard));
@@ -94,8 +94,8 @@ impl Keeper<'_> {
     async fn copy_sources(&mut self, state: &ClusterState) {
         for (shard, end) in state.retired_logs() {
             if self.has_replica(shard)
-                && state.is_log_holder(self.node.name())
-                && self.node.retired_logs.lacks(shard)
+                && state.is_log_holder(self.logs.host.name())
+                && self.logs.lacks(shard)
             {
                 self.copy_or_abandon(state, shard, end).await;
             }
@@ -103,17 +103,23 @@ impl Keeper<'_> {
     }
 
     async fn replace_lost_copies(&mut self, state: &ClusterState) {
-        let node = self.node;
+        let logs = self.logs;
         let epoch = state.placement.epoch;
-        let interval = node.settings.election_timeout * RECOUNT_TIMEOUTS;
+        let interval = logs.host.settings.election_timeout * RECOUNT_TIMEOUTS;
         if self.counted.is_some_and(|(counted, at)| counted == epoch && at.elapsed() < interval) {
             return;
         }
 
-        let wanted = handover::logs_to_adopt(node, state).await;
+        let wanted = handover::logs_to_adopt(logs, state).await;
         if wanted.is_empty() {
             self.counted = Some((epoch, Instant::now()));
-        } else if node.meta.change(|state| state.add_log_holder(node.name())).await.is_ok() {
+        } else if logs
+            .host
+            .meta
+            .change(|state| state.add_log_holder(logs.host.name()))
+            .await
+            .is_ok()
+        {
             for (shard, end) in wanted {
                 self.copy_or_abandon(state, shard, end).await;
             }
@@ -122,7 +128,7 @@ impl Keeper<'_> {
 
     /// Discards the copies of the oldest switch, unless erasing a source is about to free space.
     fn yield_space(&self, state: &ClusterState) {
-        let copies = &self.node.retired_logs.copies;
+        let copies = &self.logs.copies;
         let logs = state.retired_logs();
         if logs.is_empty() || self.has_source_engine(&logs) {
             return;
@@ -138,7 +144,7 @@ impl Keeper<'_> {
 
     async fn copy_or_abandon(&mut self, state: &ClusterState, shard: ShardId, end: ChangePosition) {
         let lagging_since = self.lagging_since.remove(&shard).unwrap_or_else(Instant::now);
-        let limit = self.node.settings.election_timeout * LAGGING_TIMEOUTS;
+        let limit = self.logs.host.settings.election_timeout * LAGGING_TIMEOUTS;
 
         match self.copy(state, shard, end).await {
             Ok(Availability::Found) => {}
@@ -164,21 +170,21 @@ impl Keeper<'_> {
         shard: ShardId,
         end: ChangePosition,
     ) -> Result<Availability> {
-        let node = self.node;
-        let room = &node.settings.room;
+        let logs = self.logs;
+        let room = &logs.host.settings.room;
         let request = ReadRequest::new(shard, end, None, room.spare_bytes() / 2);
-        let response = read_anywhere(node, state, request).await;
+        let response = read_anywhere(logs, state, request).await;
         if response.availability() != Availability::Found {
             return Ok(response.availability());
         }
         let bounds = ChangeLogBounds::decode(&response.bounds).filter(|it| it.next == end.next);
         let Some(bounds) = bounds else { return Ok(Availability::Unknown) };
 
-        let copies = &node.retired_logs.copies;
+        let copies = &logs.copies;
         let engine = blocking(|| copies.create(shard))?;
         let mut from = bounds.first;
         while from < end.next {
-            let changes = node.read_retired_log(shard, from, PAGE_BYTES).await?;
+            let changes = logs.read_retired_log(shard, from, PAGE_BYTES).await?;
             let Some(changes) = changes else { return Ok(Availability::Unknown) };
             if room.is_full() {
                 return Err(Error::new(Reason::DiskFull, "the disk is full"));
@@ -196,22 +202,22 @@ impl Keeper<'_> {
 
     fn abandon(&self, shard: ShardId, cause: &str) {
         tracing::warn!(%shard, "this node does not keep the retired change log, because {cause}");
-        self.node.retired_logs.abandoned.lock().insert(shard);
+        self.logs.abandoned.lock().insert(shard);
     }
 
     fn has_replica(&self, shard: ShardId) -> bool {
-        self.node.table.lock().replica(GroupId(shard.0)).is_some()
+        self.logs.host.table.lock().replica(GroupId(shard.0)).is_some()
     }
 
     fn has_source_engine(&self, logs: &[(ShardId, ChangePosition)]) -> bool {
-        let engines = blocking(|| self.node.environment.list()).unwrap_or_default();
+        let engines = blocking(|| self.logs.host.environment.list()).unwrap_or_default();
         let exists = |id| engines.iter().any(|name| is_engine_of(GroupId(id), name));
         logs.iter().any(|(shard, _)| exists(shard.0))
     }
 
     fn is_space_low(&self) -> bool {
         // The cached value may be from before a source was erased.
-        let room = &self.node.settings.room;
+        let room = &self.logs.host.settings.room;
         room.last_pressure() >= DiskPressure::Low && room.pressure() >= DiskPressure::Low
     }
 }

@@ -36,13 +36,12 @@ use futures::future::join3;
 use kvstore_core::cluster::{ClusterState, NodeName};
 use kvstore_core::error::Result;
 use kvstore_core::types::ShardId;
-use kvstore_storage::engine::Environment;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use self::store::LogCopies;
-use super::Node;
+use super::Host;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::GroupId;
 
@@ -50,7 +49,8 @@ use crate::raft::types::GroupId;
 const READS_MAX: usize = 2;
 
 /// A node's retired logs.
-pub(super) struct RetiredLogs {
+pub struct RetiredLogs {
+    host: Arc<Host>,
     copies: LogCopies,
     /// The logs that this process has given up, and does not copy again.
     abandoned: Mutex<BTreeSet<ShardId>>,
@@ -61,14 +61,15 @@ pub(super) struct RetiredLogs {
 }
 
 impl RetiredLogs {
-    pub(super) fn new(environment: Arc<dyn Environment>) -> Self {
-        Self {
-            copies: LogCopies::new(environment),
+    pub(super) fn new(host: &Arc<Host>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            copies: LogCopies::new(Arc::clone(&host.environment)),
             abandoned: Mutex::default(),
             recent_holders: Mutex::default(),
             history_time: Mutex::default(),
             read_permits: Arc::new(Semaphore::new(READS_MAX)),
-        }
+        })
     }
 
     /// Opens the stored copies at startup. Performs blocking I/O.
@@ -80,20 +81,18 @@ impl RetiredLogs {
     fn lacks(&self, shard: ShardId) -> bool {
         self.copies.get(shard).is_none() && !self.abandoned.lock().contains(&shard)
     }
-}
 
-impl Node {
     /// Sets how long retired logs are kept. They do not expire before the first call.
     pub(crate) fn set_history_time(&self, time: Duration) {
-        *self.retired_logs.history_time.lock() = Some(time);
+        *self.history_time.lock() = Some(time);
     }
 
     /// True if the local replica of `group` must not be erased yet, because its log is not copied.
     pub(super) fn awaits_log_copy(&self, state: &ClusterState, group: GroupId) -> bool {
         let shard = ShardId(group.0);
         state.retired_log(shard).is_some()
-            && state.is_log_holder(self.name())
-            && self.retired_logs.lacks(shard)
+            && state.is_log_holder(self.host.name())
+            && self.lacks(shard)
             && !injected_bugs::is(Bug::EraseBeforeLogCopy)
     }
 
@@ -104,7 +103,7 @@ impl Node {
 
     /// Returns the size of this node's copies of retired change logs.
     pub fn retired_log_bytes(&self) -> u64 {
-        self.retired_logs.copies.bytes()
+        self.copies.bytes()
     }
 
     /// True if the engine `name` is a copy of an unexpired log, and has only change log rows.
@@ -115,7 +114,7 @@ impl Node {
         use crate::state_machine::{log_copy, record};
 
         let shard = log_copy::shard_of_engine(name).filter(|it| state.retired_log(*it).is_some());
-        let Some(copy) = shard.and_then(|it| self.retired_logs.copies.get(it)) else {
+        let Some(copy) = shard.and_then(|it| self.copies.get(it)) else {
             return false;
         };
         [Direction::Forward, Direction::Reverse].into_iter().all(|direction| {
@@ -127,7 +126,7 @@ impl Node {
     /// Stalls the local reads of retired logs, and so their copying, until the node restarts.
     #[cfg(any(test, feature = "simulation"))]
     pub fn stall_retired_logs(&self) {
-        assert_eq!(self.retired_logs.read_permits.forget_permits(READS_MAX), READS_MAX);
+        assert_eq!(self.read_permits.forget_permits(READS_MAX), READS_MAX);
     }
 }
 
@@ -139,17 +138,17 @@ struct Passes {
 
 impl Passes {
     /// Waits until the cluster state changes, or at most for an election timeout if `has_work`.
-    async fn next(&mut self, node: &Node, has_work: bool) -> Arc<ClusterState> {
+    async fn next(&mut self, logs: &RetiredLogs, has_work: bool) -> Arc<ClusterState> {
         loop {
-            let changed = node.meta.changed(self.version);
+            let changed = logs.host.meta.changed(self.version);
             if has_work {
-                let _ = timeout(node.settings.election_timeout, changed).await;
+                let _ = timeout(logs.host.settings.election_timeout, changed).await;
             } else {
                 changed.await;
             }
 
-            self.version = node.meta.version();
-            if let Some(state) = node.meta.state() {
+            self.version = logs.host.meta.version();
+            if let Some(state) = logs.host.meta.state() {
                 return state;
             }
         }

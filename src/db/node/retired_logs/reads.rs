@@ -14,9 +14,9 @@ use kvstore_storage::engine::Reader;
 use kvstore_storage::util::caching::without_caching;
 use tokio::time::{Instant, timeout};
 
+use super::RetiredLogs;
 use super::messages::{Availability, READ, ReadRequest, ReadResponse};
 use crate::injected_bugs::{self, Bug};
-use crate::node::Node;
 use crate::raft::blocking::offload;
 use crate::raft::types::GroupId;
 use crate::state_machine::log_copy::{position_before, tail_bounds};
@@ -28,7 +28,7 @@ pub(super) const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of cluster states with which one read looks for a log.
 const LOOKUPS_MAX: usize = 3;
 
-impl Node {
+impl RetiredLogs {
     /// See `Router::read_retired_log`.
     pub(crate) fn read_retired_log(
         &self,
@@ -37,7 +37,7 @@ impl Node {
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<Option<Changes>>> {
         Box::pin(async move {
-            let mut state = match self.meta.state() {
+            let mut state = match self.host.meta.state() {
                 Some(state) => state,
                 None => confirmed_state(self, shard).await?,
             };
@@ -69,13 +69,13 @@ impl Node {
     }
 }
 
-async fn confirmed_state(node: &Node, shard: ShardId) -> Result<Arc<ClusterState>> {
-    let confirmed = timeout(node.settings.patience(), node.meta.confirmed());
+async fn confirmed_state(logs: &RetiredLogs, shard: ShardId) -> Result<Arc<ClusterState>> {
+    let confirmed = timeout(logs.host.settings.patience(), logs.host.meta.confirmed());
     confirmed.await.map_err(|_| unavailable(shard))?
 }
 
 async fn read_rows(
-    node: &Node,
+    logs: &RetiredLogs,
     state: &ClusterState,
     shard: ShardId,
     from: u64,
@@ -88,7 +88,7 @@ async fn read_rows(
     let Some(end) = state.retired_log(shard).filter(|end| from < end.next) else { return Ok(None) };
 
     let request = ReadRequest::new(shard, end, Some(from), bytes_max.max(1) as u64);
-    let response = read_anywhere(node, state, request).await;
+    let response = read_anywhere(logs, state, request).await;
     let is_valid = (1..=end.next - from).contains(&(response.rows.len() as u64));
     match response.availability() {
         Availability::Found if is_valid => Ok(Some(Changes { from, rows: response.rows })),
@@ -105,18 +105,20 @@ fn unavailable(shard: ShardId) -> Error {
 
 /// Returns the response of a holder that has the requested data, or else the overall availability.
 pub(super) async fn read_anywhere(
-    node: &Node,
+    logs: &RetiredLogs,
     state: &ClusterState,
     request: ReadRequest,
 ) -> ReadResponse {
-    let local = read_locally(node, request).await;
+    let local = read_locally(logs, request).await;
     if local.availability() == Availability::Found {
         return local;
     }
 
-    let recent = node.retired_logs.recent_holders.lock().get(&ShardId(request.shard)).cloned();
-    if let Some((peer, _)) = recent.filter(|it| it.1.elapsed() < node.settings.election_timeout) {
-        let response = read_remotely(node, &peer, request).await;
+    let recent = logs.recent_holders.lock().get(&ShardId(request.shard)).cloned();
+    if let Some((peer, _)) =
+        recent.filter(|it| it.1.elapsed() < logs.host.settings.election_timeout)
+    {
+        let response = read_remotely(logs, &peer, request).await;
         if response.availability() == Availability::Found {
             return response;
         }
@@ -126,15 +128,15 @@ pub(super) async fn read_anywhere(
     let probe = ReadRequest { bytes_max: 0, ..request };
     let mut probes = FuturesUnordered::new();
     for peer in state.members.keys() {
-        if peer != node.name() && state.is_log_holder(peer) {
-            probes.push(async move { (read_remotely(node, peer, probe).await, peer) });
+        if peer != logs.host.name() && state.is_log_holder(peer) {
+            probes.push(async move { (read_remotely(logs, peer, probe).await, peer) });
         }
     }
 
     let mut overall = local.availability();
     while let Some((mut response, peer)) = probes.next().await {
         if response.availability() == Availability::Found {
-            response = read_remotely(node, peer, request).await;
+            response = read_remotely(logs, peer, request).await;
         }
         if response.availability() == Availability::Found {
             return response;
@@ -145,28 +147,27 @@ pub(super) async fn read_anywhere(
 }
 
 /// Returns how long to wait for a holder's response.
-pub(super) fn peer_timeout(node: &Node) -> Duration {
-    2 * node.settings.election_timeout + node.meta.route().round_trip_allowance()
+pub(super) fn peer_timeout(logs: &RetiredLogs) -> Duration {
+    2 * logs.host.settings.election_timeout + logs.host.meta.route().round_trip_allowance()
 }
 
-async fn read_remotely(node: &Node, peer: &NodeName, request: ReadRequest) -> ReadResponse {
-    let Ok(response) = READ.transfer(node, peer, &request, peer_timeout(node)).await else {
+async fn read_remotely(logs: &RetiredLogs, peer: &NodeName, request: ReadRequest) -> ReadResponse {
+    let Ok(response) = READ.transfer(&logs.host, peer, &request, peer_timeout(logs)).await else {
         return Availability::Unknown.into();
     };
 
     if response.availability() == Availability::Found {
         let holder = (peer.clone(), Instant::now());
-        node.retired_logs.recent_holders.lock().insert(ShardId(request.shard), holder);
+        logs.recent_holders.lock().insert(ShardId(request.shard), holder);
     }
     response
 }
 
-async fn read_locally(node: &Node, request: ReadRequest) -> ReadResponse {
-    let logs = &node.retired_logs;
+async fn read_locally(logs: &RetiredLogs, request: ReadRequest) -> ReadResponse {
     let end = ChangePosition { next: request.end, checksum: request.checksum };
 
     // In this order, a concurrent erasure of the replica cannot hide both.
-    let replica = node.replica(GroupId(request.shard));
+    let replica = logs.host.replica(GroupId(request.shard));
     let copy = logs.copies.get(ShardId(request.shard)).filter(|copy| copy.end == end);
     let is_verified = copy.is_some();
     let engine = match (copy, replica) {

@@ -10,8 +10,7 @@ use std::time::Duration;
 use kvstore_core::cluster::ClusterState;
 use tokio::time::Instant;
 
-use super::Passes;
-use crate::node::Node;
+use super::{Passes, RetiredLogs};
 
 /// How often the age is stored during the history time.
 const STEPS: u32 = 8;
@@ -19,13 +18,13 @@ const STEPS: u32 = 8;
 const STEP_MIN: Duration = Duration::from_secs(10);
 
 /// Runs until the task is cancelled.
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(logs: &RetiredLogs) {
     // When this node first saw each stored age, by the first source and that age.
     let mut seen = BTreeMap::<(u32, u64), Instant>::new();
     let mut passes = Passes::default();
     loop {
-        let state = passes.next(node, !seen.is_empty()).await;
-        let history_time = *node.retired_logs.history_time.lock();
+        let state = passes.next(logs, !seen.is_empty()).await;
+        let history_time = *logs.history_time.lock();
         let earlier = std::mem::take(&mut seen);
 
         for record in state.switches() {
@@ -34,7 +33,9 @@ pub(super) async fn run(node: &Node) {
             let since = earlier.get(&key).copied().unwrap_or_else(Instant::now);
             seen.insert(key, since);
 
-            let Some(time) = history_time.filter(|_| node.meta.is_led_here()) else { continue };
+            let Some(time) = history_time.filter(|_| logs.host.meta.is_led_here()) else {
+                continue;
+            };
             let age = Duration::from_secs(stored).saturating_add(since.elapsed());
             if age < time && since.elapsed() < STEP_MIN.max(time / STEPS) {
                 continue;
@@ -44,7 +45,7 @@ pub(super) async fn run(node: &Node) {
                 state.age_retired_logs(record.sources, (age < time).then_some(age.as_secs()));
                 Ok(())
             };
-            if let Err(error) = node.meta.change(advance).await {
+            if let Err(error) = logs.host.meta.change(advance).await {
                 tracing::debug!(%error, "failed to store the age of retired change logs; will retry");
             }
         }

@@ -28,7 +28,7 @@ use super::ShardRoute;
 use super::append_only::{AppendOnlyMap, PerGeneration};
 use super::pacer::Pacers;
 use super::redirect::{Handover, Redirect};
-use crate::node::Node;
+use crate::node::Host;
 use crate::raft::health::HealthTable;
 use crate::raft::replica::{ReadScheduler, Settings};
 use crate::raft::types::GroupId;
@@ -371,7 +371,7 @@ impl ShardRoute {
     }
 }
 
-impl Node {
+impl Host {
     /// Returns the routes of a layout by position. Empty if no state of this node has named it.
     pub fn routes_of(&self, groups: ShardGroups) -> &[Arc<ShardRoute>] {
         self.routes.layout(groups)

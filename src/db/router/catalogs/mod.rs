@@ -70,21 +70,27 @@ pub fn shard_deadline(deadline: Instant) -> Instant {
     now + SHARD_WAIT_MAX.min(deadline.saturating_duration_since(now) / 2)
 }
 
-impl Router {
+/// Publishes the catalogs of indexes, history policies and quotas to the shards.
+#[derive(Clone, Copy)]
+pub struct Catalogs<'a> {
+    pub(super) router: &'a Router,
+}
+
+impl<'a> Catalogs<'a> {
     /// Commits a `transition` of the catalog `C`. Returns its result with the resulting catalog.
     ///
     /// # Errors
     ///
     /// As [`Meta::change`](crate::node::Meta::change).
     pub async fn change_catalog<C: Catalog, T>(
-        &self,
+        self,
         node: &Node,
         transition: &(dyn Fn(&mut ClusterState) -> Result<T, TransitionError> + Sync),
         deadline: Instant,
     ) -> Result<(T, C)> {
         let mut inherited = Vec::new();
         if node.meta().state().is_none_or(|state| C::of(&state).generation() == 0) {
-            inherited = C::of_shards(self, shard_deadline(deadline)).await?;
+            inherited = C::of_shards(self.router, shard_deadline(deadline)).await?;
         }
 
         let change = |state: &mut ClusterState| {
@@ -98,7 +104,7 @@ impl Router {
 
     /// Sends a changed catalog to the shards of both layouts, so that it applies to the next request.
     /// Errors are ignored, because each shard's leader also follows the cluster's catalog.
-    pub async fn publish_catalog<C: Catalog>(&self, catalog: &C, deadline: Instant) {
+    pub async fn publish_catalog<C: Catalog>(self, catalog: &C, deadline: Instant) {
         if catalog.generation() == 0 {
             return;
         }
@@ -106,28 +112,32 @@ impl Router {
         let deadline = shard_deadline(deadline);
         let publish =
             async |shard: &Shard| wait(shard.propose_command(catalog.command())?, deadline).await;
-        join_all(self.live_shards().map(publish)).await;
+        join_all(self.router.live_shards().map(publish)).await;
     }
 
     /// Runs `read` on one replica of each shard that responds. Also returns the number of shards.
     pub(super) async fn read_available<T>(
-        &self,
+        self,
         read: &Read<T>,
         deadline: Instant,
     ) -> Result<(u32, Vec<T>)> {
-        self.across_switches(async |slices| {
-            let shards = (slices, slices.shards().collect());
-            Ok((slices.count, self.gather(read, shards, Freshness::Stale, deadline).await?.result))
-        })
-        .await
+        self.router
+            .across_switches(async |slices| {
+                let shards = (slices, slices.shards().collect());
+                Ok((
+                    slices.count,
+                    self.router.gather(read, shards, Freshness::Stale, deadline).await?.result,
+                ))
+            })
+            .await
     }
 
     /// Returns the shards that this node leads, and whose catalog differs from the cluster's.
     pub(super) fn misaligned_shards<C: Catalog>(
-        &self,
+        self,
         catalog: &C,
-    ) -> impl Iterator<Item = &Shard> {
-        self.live_shards().filter(move |shard| {
+    ) -> impl Iterator<Item = &'a Shard> {
+        self.router.live_shards().filter(move |shard| {
             let leader = shard.route().local_replica().filter(|replica| replica.is_leader());
             leader.is_some_and(|replica| {
                 C::of_replica(&replica).map_or(catalog.generation() > 0, |own| *own != *catalog)
@@ -220,6 +230,6 @@ impl<'a> Pacer<'a> {
     }
 
     pub(super) fn has_clients(&self, node: &Node) -> bool {
-        node.has_active_clients(self.metrics)
+        node.activity.has_active_clients(self.metrics)
     }
 }

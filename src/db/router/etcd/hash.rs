@@ -29,7 +29,7 @@ impl ReplicaHash {
     /// Hashes `revision`, or else the replica's current revision. Needs no quorum, and never reads
     /// from another node. Returns `None` if this node has no replica.
     pub async fn compute(router: &Router, revision: Option<Revision>) -> EtcdResult<Option<Self>> {
-        let Some(handle) = router.etcd_shard().read_handle(Freshness::Stale) else {
+        let Some(handle) = router.etcd().etcd_shard().read_handle(Freshness::Stale) else {
             return Ok(None);
         };
         let status = read_local(router, &handle, EtcdRead::Status).await?;
@@ -65,7 +65,8 @@ async fn read_local(
 ) -> EtcdResult<(Revision, EtcdResponse)> {
     let router = router.clone();
     let handle = handle.clone();
-    let outcome = blocking(false, move || router.etcd_shard().read_etcd(&handle, &read)).await?;
+    let outcome =
+        blocking(false, move || router.etcd().etcd_shard().read_etcd(&handle, &read)).await?;
     if outcome.result == Err(EtcdError::NotInEtcdMode) {
         let message = "this replica has not applied its first log entry yet";
         return Err(Error::new(Reason::NotServing, message).into());

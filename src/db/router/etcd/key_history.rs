@@ -16,7 +16,7 @@ impl KeyHistoryQuery {
         deadline: Instant,
     ) -> EtcdResult<(Revision, RangeResult)> {
         let read = Read::key_history(self);
-        let outcome = router.read_outcome(&read, Freshness::Linearizable, deadline).await?;
+        let outcome = router.etcd().read_outcome(&read, Freshness::Linearizable, deadline).await?;
 
         match outcome.result? {
             EtcdResponse::Page { result, .. } => Ok((outcome.revision, result)),

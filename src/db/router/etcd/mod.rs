@@ -58,9 +58,15 @@ pub struct RevisionBounds {
     pub current: Revision,
 }
 
-impl Router {
+/// The operations of etcd mode.
+#[derive(Clone, Copy)]
+pub struct Etcd<'a> {
+    pub(super) router: &'a Router,
+}
+
+impl<'a> Etcd<'a> {
     async fn propose_etcd(
-        &self,
+        self,
         command: EtcdCommand,
         deadline: Instant,
     ) -> EtcdResult<(Revision, EtcdResponse)> {
@@ -73,7 +79,7 @@ impl Router {
     }
 
     async fn read_etcd(
-        &self,
+        self,
         read: EtcdRead,
         freshness: Freshness,
         deadline: Instant,
@@ -88,7 +94,7 @@ impl Router {
 
     /// The fast path for a short read of the local replica. Returns `None` if it does not apply.
     async fn read_etcd_inline(
-        &self,
+        self,
         read: &EtcdRead,
         freshness: Freshness,
         deadline: Instant,
@@ -110,7 +116,7 @@ impl Router {
 
     /// Runs a read on any replica that can serve it.
     async fn gather_etcd(
-        &self,
+        self,
         read: EtcdRead,
         freshness: Freshness,
         deadline: Instant,
@@ -127,24 +133,25 @@ impl Router {
     }
 
     pub(super) async fn read_outcome(
-        &self,
+        self,
         read: &Read<Vec<EtcdOutcome>>,
         freshness: Freshness,
         deadline: Instant,
     ) -> EtcdResult<EtcdOutcome> {
-        let shards = (self.slices(), BTreeSet::from([self.etcd_shard().id()]));
-        let outcomes = self.gather(read, shards, freshness, deadline).await?.into_complete()?;
+        let shards = (self.router.slices(), BTreeSet::from([self.etcd_shard().id()]));
+        let outcomes =
+            self.router.gather(read, shards, freshness, deadline).await?.into_complete()?;
         outcomes.into_iter().flatten().next().ok_or_else(unexpected_response)
     }
 
     /// Returns the shard that holds all keys.
-    pub fn etcd_shard(&self) -> &Shard {
-        &self.shards()[0]
+    pub fn etcd_shard(self) -> &'a Shard {
+        &self.router.shards()[0]
     }
 
     /// Reads the current and the compacted revision.
     pub async fn etcd_revisions(
-        &self,
+        self,
         freshness: Freshness,
         deadline: Instant,
     ) -> EtcdResult<RevisionBounds> {
@@ -159,7 +166,7 @@ impl Router {
     /// Runs a transaction. `freshness` applies only if no branch writes, in which case the
     /// transaction needs no log entry.
     pub async fn etcd_txn(
-        &self,
+        self,
         txn: EtcdTxn,
         user: LeaseUser,
         freshness: Freshness,
@@ -178,17 +185,13 @@ impl Router {
     }
 
     /// Makes the revisions before `revision` unreadable. The leader trims them later.
-    pub async fn etcd_compact(
-        &self,
-        revision: Revision,
-        deadline: Instant,
-    ) -> EtcdResult<Revision> {
+    pub async fn etcd_compact(self, revision: Revision, deadline: Instant) -> EtcdResult<Revision> {
         Ok(self.propose_etcd(EtcdCommand::Compact(revision), deadline).await?.0)
     }
 
-    /// Creates the lease `id`, within the same limits as [`Router::grant_lease`].
+    /// Creates the lease `id`, within the same limits as [`Leases::grant_lease`].
     pub async fn etcd_grant(
-        &self,
+        self,
         id: LeaseId,
         ttl: TtlSeconds,
         owner: &str,
@@ -204,8 +207,12 @@ impl Router {
         if limit.has_shares
             && matches!(granted, Err(EtcdFailure::Rejected(EtcdError::TooManyLeases)))
         {
-            let others =
-                self.leases_of_others(self.slices(), self.etcd_shard().id(), owner, deadline);
+            let others = self.router.leases().leases_of_others(
+                self.router.slices(),
+                self.etcd_shard().id(),
+                owner,
+                deadline,
+            );
             let others = Box::pin(others).await?;
             granted = grant(limit.leases + others / 2).await;
         }
@@ -218,7 +225,7 @@ impl Router {
 
     /// Ends a lease, and waits until its keys are deleted.
     pub async fn etcd_revoke(
-        &self,
+        self,
         id: LeaseId,
         user: LeaseUser,
         deadline: Instant,
@@ -230,7 +237,7 @@ impl Router {
         }
 
         let released = async {
-            self.release_all(self.slices(), &[id], deadline).await?;
+            self.router.leases().release_all(self.router.slices(), &[id], deadline).await?;
             self.etcd_revisions(Freshness::Linearizable, deadline).await
         };
         let message = "the lease has ended, but some of its keys may not be deleted yet";

@@ -138,7 +138,7 @@ impl RangeReader {
         let read = |freshness| {
             // Values that decide the order are needed until all pages are merged.
             let query = RangeQuery { keys_only: !self.query.reads_values(), ..self.query.clone() };
-            router.read_etcd(EtcdRead::Page { query, is_continuation }, freshness, deadline)
+            router.etcd().read_etcd(EtcdRead::Page { query, is_continuation }, freshness, deadline)
         };
 
         // Later pages need no read barrier, because every replica that has the revision of the

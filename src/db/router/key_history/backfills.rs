@@ -72,7 +72,7 @@ impl Backfills {
         let Some(state) = node.meta().state() else { return Ok(StepResult::Idle) };
         let Some((policy, start)) = self.next(shard, &state) else { return Ok(StepResult::Idle) };
 
-        let now = node.cluster_time();
+        let now = node.clock.cluster_time();
         let examined = shard.examine_history(PassKind::Backfill, policy, start, now).await?;
         let cursor = shard.reconcile_history(&examined).await?;
 
@@ -98,9 +98,12 @@ impl Backfills {
 
         // A transaction may be recorded in one shard and backfilled in another. The history is therefore
         // complete only from the latest time of any shard.
-        let mut time = catalog.times.time_of(node.cluster_time());
+        let mut time = catalog.times.time_of(node.clock.cluster_time());
         if catalog.uses_clock() {
-            time = router.synchronize_clocks(time, Instant::now() + STEP_TIMEOUT).await?;
+            time = router
+                .key_history()
+                .synchronize_clocks(time, Instant::now() + STEP_TIMEOUT)
+                .await?;
         }
 
         let record = |state: &mut ClusterState| {

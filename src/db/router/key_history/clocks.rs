@@ -21,6 +21,7 @@ use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::KeyHistory;
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::router::catalogs::{STEP_TIMEOUT, shard_deadline};
@@ -111,20 +112,21 @@ pub(super) async fn repair(
     seen: TimeRecords,
 ) -> Result<()> {
     let deadline = Instant::now() + STEP_TIMEOUT;
-    let now = node.cluster_time();
+    let now = node.clock.cluster_time();
     let mut latest = advance_clock(shard, seen.time_of(now), deadline).await?;
     if repair == ClockRepair::ReportTime {
         return Ok(());
     }
 
     // An unavailable shard must not keep the history of the other shards frozen.
-    let clocks = router.advance_clocks(seen.time_of(now), shard_deadline(deadline)).await;
+    let clocks =
+        router.key_history().advance_clocks(seen.time_of(now), shard_deadline(deadline)).await;
     latest = clocks.into_iter().flatten().fold(latest, Timestamp::max);
 
     let change = |times: &mut TimeRecords| match repair {
         _ if times.current_epoch() != seen.current_epoch() => {}
         ClockRepair::RevokeSetback { jump_ms } => times.revoke_setback(jump_ms),
-        _ => times.begin_epoch(node.cluster_time().as_millis(), latest),
+        _ => times.begin_epoch(node.clock.cluster_time().as_millis(), latest),
     };
     let transition = |state: &mut ClusterState| {
         let generation = state.key_history().generation;
@@ -150,22 +152,24 @@ async fn advance_clock(shard: &Shard, time: Timestamp, deadline: Instant) -> Res
     }
 }
 
-impl Router {
-    async fn advance_clocks(&self, time: Timestamp, deadline: Instant) -> Vec<Result<Timestamp>> {
-        join_all(self.shards().iter().map(|shard| advance_clock(shard, time, deadline))).await
+impl KeyHistory<'_> {
+    async fn advance_clocks(self, time: Timestamp, deadline: Instant) -> Vec<Result<Timestamp>> {
+        join_all(self.router.shards().iter().map(|shard| advance_clock(shard, time, deadline)))
+            .await
     }
 
     /// Raises all history clocks to the history time `now`, and returns the latest clock.
     pub(super) async fn synchronize_clocks(
-        &self,
+        self,
         now: Timestamp,
         deadline: Instant,
     ) -> Result<Timestamp> {
-        self.across_switches(async |_| {
-            let mut clocks = self.advance_clocks(now, deadline).await.into_iter();
-            clocks.try_fold(now, |latest, clock| Ok(latest.max(clock?)))
-        })
-        .await
+        self.router
+            .across_switches(async |_| {
+                let mut clocks = self.advance_clocks(now, deadline).await.into_iter();
+                clocks.try_fold(now, |latest, clock| Ok(latest.max(clock?)))
+            })
+            .await
     }
 
     /// Ensures that every later change is dated after `cut`, like a closed timestamp in CockroachDB.
@@ -176,7 +180,7 @@ impl Router {
     ///
     /// The error of an unavailable shard, because any shard can be the primary of a transaction.
     pub async fn close_history(
-        &self,
+        self,
         cut: Timestamp,
         now: Timestamp,
         deadline: Instant,
@@ -184,14 +188,15 @@ impl Router {
         debug_assert!(cut < now, "closing a future time would date writes in the future");
 
         // A report from the future belongs to a wrong clock, or to epochs that a restore has replaced.
-        let closed_at = Timestamp::from_millis(self.history_closed_at.load(Ordering::Relaxed));
+        let closed_at =
+            Timestamp::from_millis(self.router.history_closed_at.load(Ordering::Relaxed));
         let is_closed = cut < closed_at && closed_at <= now;
         if is_closed || injected_bugs::is(Bug::UnclosedPastRead) {
             return Ok(());
         }
 
         self.synchronize_clocks(now, deadline).await?;
-        self.history_closed_at.store(now.as_millis(), Ordering::Relaxed);
+        self.router.history_closed_at.store(now.as_millis(), Ordering::Relaxed);
         Ok(())
     }
 }

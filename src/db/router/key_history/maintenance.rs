@@ -66,7 +66,7 @@ impl<'a> HistoryMaintenance<'a> {
         state: &ClusterState,
     ) {
         let catalog = state.key_history();
-        for shard in self.router.misaligned_shards(catalog) {
+        for shard in self.router.catalogs().misaligned_shards(catalog) {
             self.backfills.start_missed(shard, state);
             jobs.start("align history", Some(shard), align::<HistoryCatalog>(shard, node));
         }
@@ -74,8 +74,8 @@ impl<'a> HistoryMaintenance<'a> {
             return;
         }
 
-        node.measure_cluster_time();
-        let now = node.cluster_time();
+        node.clock.measure_cluster_time();
+        let now = node.clock.cluster_time();
 
         let mut led = Vec::new();
         for shard in self.router.shards().iter().filter(|shard| shard.open_leader().is_some()) {

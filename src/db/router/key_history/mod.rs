@@ -8,3 +8,11 @@ pub(crate) mod purges;
 pub(crate) mod reads;
 pub(crate) mod rollback;
 mod sweeps;
+
+use super::Router;
+
+/// The operations on the past versions of keys.
+#[derive(Clone, Copy)]
+pub struct KeyHistory<'a> {
+    pub(super) router: &'a Router,
+}

@@ -9,6 +9,7 @@ use kvstore_core::command::{Command, KeyHistoryCommand};
 use kvstore_core::error::Result;
 use tokio::time::Instant;
 
+use super::KeyHistory;
 use crate::raft::Replica;
 use crate::router::Router;
 use crate::router::catalogs::Catalog;
@@ -29,7 +30,8 @@ impl Catalog for HistoryCatalog {
     }
 
     async fn of_shards(router: &Router, deadline: Instant) -> Result<Vec<Self>> {
-        let (_, statuses) = router.read_available(&Read::history_statuses(), deadline).await?;
+        let (_, statuses) =
+            router.catalogs().read_available(&Read::history_statuses(), deadline).await?;
         Ok(statuses.into_iter().flatten().map(|status| status.catalog).collect())
     }
 
@@ -46,18 +48,19 @@ impl Catalog for HistoryCatalog {
     }
 }
 
-impl Router {
+impl KeyHistory<'_> {
     /// Returns the estimated bytes of one replica of each policy in `ids`. The map is empty if a
     /// shard does not respond promptly.
-    pub async fn history_sizes(&self, ids: &[u64], deadline: Instant) -> BTreeMap<u64, u64> {
+    pub async fn history_sizes(self, ids: &[u64], deadline: Instant) -> BTreeMap<u64, u64> {
         if ids.is_empty() {
             return BTreeMap::new();
         }
 
-        let timeout = SIZES_TIMEOUT + self.base_route().round_trip_allowance();
+        let timeout = SIZES_TIMEOUT + self.router.base_route().round_trip_allowance();
         let deadline = deadline.min(Instant::now() + timeout);
         let read = Read::history_statuses();
-        let (count, shards) = self.read_available(&read, deadline).await.unwrap_or_default();
+        let (count, shards) =
+            self.router.catalogs().read_available(&read, deadline).await.unwrap_or_default();
         let shards: Vec<_> = shards.into_iter().flatten().collect();
         if shards.is_empty() || shards.len() < count as usize {
             return BTreeMap::new();

@@ -10,23 +10,24 @@ use kvstore_core::types::{Key, ShardId};
 use kvstore_storage::util::time::Timestamp;
 use tokio::time::{Instant, sleep};
 
-use crate::router::{Router, rejection_error, wait};
+use super::KeyHistory;
+use crate::router::{rejection_error, wait};
 
 /// Pause before a purge is retried in a closed shard.
 const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 
-impl Router {
+impl KeyHistory<'_> {
     /// Proposes a purge to the shard that owns `key`, and repeats it while that shard is closed.
     /// `command` is called with the shard's id.
     async fn propose_purge(
-        &self,
+        self,
         key: &Key,
         command: &(dyn Fn(ShardId) -> KeyHistoryCommand + Sync),
         deadline: Instant,
     ) -> Result<Outcome> {
         loop {
-            let outcome = self.across_switches(async |_| {
-                let shard = self.shard(key.as_bytes());
+            let outcome = self.router.across_switches(async |_| {
+                let shard = self.router.shard(key.as_bytes());
                 wait(shard.propose_command(command(shard.id()).into())?, deadline).await
             });
 
@@ -45,7 +46,7 @@ impl Router {
 
     /// Purges `keys`, which shared a shard when the call began, in as many steps as that takes.
     async fn purge_in_steps(
-        &self,
+        self,
         mut keys: Vec<Key>,
         removed_by: Timestamp,
         deadline: Instant,
@@ -54,7 +55,8 @@ impl Router {
         while let Some(first) = keys.first() {
             // After a switch, only some of the keys are in the shard of the first key.
             let command = |id: ShardId| {
-                let own = keys.iter().take_while(|key| self.shard(key.as_bytes()).id() == id);
+                let own =
+                    keys.iter().take_while(|key| self.router.shard(key.as_bytes()).id() == id);
                 KeyHistoryCommand::PurgeKeys { keys: own.cloned().collect(), removed_by }
             };
 
@@ -74,7 +76,7 @@ impl Router {
     /// # Errors
     ///
     /// As [`Router::put`].
-    pub async fn purge_key(&self, key: &Key, deadline: Instant) -> Result<u32> {
+    pub async fn purge_key(self, key: &Key, deadline: Instant) -> Result<u32> {
         let command = |_| KeyHistoryCommand::Purge { key: key.clone() };
         match self.propose_purge(key, &command, deadline).await? {
             Outcome::Purged { count } => Ok(count),
@@ -89,14 +91,14 @@ impl Router {
     ///
     /// As [`Router::put`]. Some of the keys may be purged.
     pub async fn purge_keys(
-        &self,
+        self,
         keys: Vec<Key>,
         removed_by: Timestamp,
         deadline: Instant,
     ) -> Result<u32> {
         let mut by_shard = BTreeMap::<ShardId, Vec<Key>>::new();
         for key in keys {
-            by_shard.entry(self.shard(key.as_bytes()).id()).or_default().push(key);
+            by_shard.entry(self.router.shard(key.as_bytes()).id()).or_default().push(key);
         }
 
         let purges =

@@ -7,19 +7,20 @@ use kvstore_core::types::{Key, ShardId, beyond_prefix};
 use kvstore_storage::engine::KeyRange;
 use tokio::time::Instant;
 
+use super::KeyHistory;
+use crate::router::Freshness;
 use crate::router::remote::EncounteredLock;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
-use crate::router::{Freshness, Router};
 use crate::shard::ReadHandle;
 use crate::shard::key_history::query::{
     VersionDetail, VersionPage, VersionQuery, VersionScope, VersionTask,
 };
 use crate::shard::key_history::reads::{ShardViews, read_version_page};
 
-impl Router {
+impl KeyHistory<'_> {
     async fn gather_versions(
-        &self,
+        self,
         slices: ShardMap,
         mut query: VersionQuery,
         deadline: Instant,
@@ -43,7 +44,9 @@ impl Router {
         }
 
         let read = Read::versions(query);
-        self.gather_resolved(&read, &(slices, shards), Freshness::Linearizable, deadline).await
+        self.router
+            .gather_resolved(&read, &(slices, shards), Freshness::Linearizable, deadline)
+            .await
     }
 
     /// Reads one page of the key history. The read is linearizable for each key, and includes the
@@ -53,12 +56,12 @@ impl Router {
     ///
     /// As other reads.
     pub async fn read_versions(
-        &self,
+        self,
         query: &VersionQuery,
         deadline: Instant,
     ) -> Result<VersionPage> {
         let gather = |slices| self.gather_versions(slices, query.clone(), deadline);
-        let pages = Box::pin(self.across_switches(gather)).await?;
+        let pages = Box::pin(self.router.across_switches(gather)).await?;
         Ok(VersionPage::merge(pages, query))
     }
 }

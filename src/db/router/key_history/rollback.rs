@@ -17,7 +17,7 @@ use kvstore_core::types::{Key, LeaseId, RequestId, Value, Version};
 use kvstore_storage::util::coding::{put_slice, put_varint};
 use tokio::time::Instant;
 
-use crate::router::Router;
+use super::KeyHistory;
 use crate::state_machine::Fingerprint;
 
 /// A version that no key has.
@@ -60,14 +60,14 @@ pub enum RollbackOutcome {
     Fenced,
 }
 
-impl Router {
+impl KeyHistory<'_> {
     /// Atomically applies one of `writes` for each of `steps`. Without `writes`, runs a fence.
     ///
     /// # Errors
     ///
     /// As [`Router::txn`].
     pub async fn roll_back(
-        &self,
+        self,
         steps: &[RollbackStep],
         writes: Option<Vec<Restoration>>,
         request_id: Option<RequestId>,
@@ -75,11 +75,11 @@ impl Router {
     ) -> Result<RollbackOutcome> {
         assert!(!steps.is_empty(), "the API rejects an empty rollback");
         let fingerprint = fingerprint(steps);
-        self.claim_id(request_id.as_ref(), || fingerprint)?;
+        self.router.claim_id(request_id.as_ref(), || fingerprint)?;
 
         let txn = transaction(steps, writes);
-        self.sample_write(txn.keys());
-        let outcome = self.coordinate_as(txn, fingerprint, request_id, deadline).await?;
+        self.router.sample_write(txn.keys());
+        let outcome = self.router.coordinate_as(txn, fingerprint, request_id, deadline).await?;
         rollback_outcome(&outcome, steps.len()).ok_or_else(|| {
             Error::new(Reason::Internal, format!("unexpected outcome of a rollback: {outcome:?}"))
         })

@@ -92,7 +92,7 @@ impl Sweeps {
     pub(super) async fn step(&self, shard: &Shard, node: &Node) -> Result<StepResult> {
         let Some((policy, mut sweep)) = self.next(shard) else { return Ok(StepResult::Idle) };
         let start = sweep.cursor.take().unwrap_or_default();
-        let now = node.cluster_time();
+        let now = node.clock.cluster_time();
         let examined = shard.examine_history(PassKind::Sweep, &policy, start, now).await?;
 
         // With outdated limits, the step could drop versions that a longer retention has promised.

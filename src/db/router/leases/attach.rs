@@ -12,24 +12,24 @@ use kvstore_core::error::Result;
 use kvstore_core::types::{Key, LeaseId, RequestId};
 use tokio::time::Instant;
 
-use super::super::Router;
 use super::super::shard_map::ShardMap;
-use super::{by_home, lease_error, merged};
+use super::{Leases, by_home, lease_error, merged};
 use crate::shard::leases::LeaseQuery;
 
-impl Router {
-    /// As [`Self::txn`]. If a lease must be verified, the returned future proposes the transaction.
+impl Leases<'_> {
+    /// As [`Router::txn`](crate::router::Router::txn). If a lease must be verified, the returned future proposes the transaction.
     pub(in crate::router) fn leased_txn(
-        &self,
+        self,
         txn: Txn,
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<BoxFuture<'static, Result<TxnOutcome>>> {
-        let router = self.clone();
-        let slices = self.slices();
+        let router = self.router.clone();
+        let slices = self.router.slices();
         let mut proposed = None;
         if !txn.leases().any(|(key, lease)| is_foreign(slices, key, lease.id)) {
-            proposed = Some(self.txn_in(slices, txn.clone(), request_id.clone(), deadline)?);
+            proposed =
+                Some(self.router.txn_in(slices, txn.clone(), request_id.clone(), deadline)?);
         }
 
         Ok(Box::pin(async move {
@@ -42,7 +42,11 @@ impl Router {
 
             loop {
                 let slices = router.slices();
-                match router.verified_txn(slices, txn.clone(), request_id.clone(), deadline).await {
+                match router
+                    .leases()
+                    .verified_txn(slices, txn.clone(), request_id.clone(), deadline)
+                    .await
+                {
                     Err(error) if router.was_rejected_by_switch(slices, &error) => {}
                     outcome => return outcome,
                 }
@@ -53,22 +57,17 @@ impl Router {
     /// Verifies the leases of `txn` and runs it in the same layout, because the layout determines which
     /// keys are in their lease's home.
     async fn verified_txn(
-        &self,
+        self,
         slices: ShardMap,
         mut txn: Txn,
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<TxnOutcome> {
         self.verify_leases(slices, &mut txn, deadline).await?;
-        self.txn_in(slices, txn, request_id, deadline)?.await
+        self.router.txn_in(slices, txn, request_id, deadline)?.await
     }
 
-    async fn verify_leases(
-        &self,
-        slices: ShardMap,
-        txn: &mut Txn,
-        deadline: Instant,
-    ) -> Result<()> {
+    async fn verify_leases(self, slices: ShardMap, txn: &mut Txn, deadline: Instant) -> Result<()> {
         let mut ids = BTreeSet::new();
         for (key, lease) in txn.leases() {
             if is_foreign(slices, key, lease.id) {

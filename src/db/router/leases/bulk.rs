@@ -7,7 +7,7 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::LeaseId;
 use tokio::time::Instant;
 
-use super::super::Router;
+use super::Leases;
 
 /// The number of leases, of any owner, that one call examines.
 const PAGE_LEASES: usize = 1_000;
@@ -15,7 +15,7 @@ const PAGE_LEASES: usize = 1_000;
 /// Maximum concurrent revocations. Each may delete many keys, which delays other clients' writes.
 const CONCURRENT_MAX: usize = 32;
 
-/// The result of [`Router::revoke_leases_of`].
+/// The result of [`Leases::revoke_leases_of`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RevokedPage {
     /// The number of the owner's leases in the page.
@@ -24,20 +24,20 @@ pub struct RevokedPage {
     pub next: Option<LeaseId>,
 }
 
-impl Router {
-    async fn revoke_all(&self, ids: &[LeaseId], deadline: Instant) -> Result<()> {
+impl Leases<'_> {
+    async fn revoke_all(self, ids: &[LeaseId], deadline: Instant) -> Result<()> {
         for chunk in ids.chunks(CONCURRENT_MAX) {
             try_join_all(chunk.iter().map(|id| self.end_lease(*id, &LeaseUser::Any, deadline)))
                 .await?;
         }
 
-        self.across_switches(|slices| self.release_all(slices, ids, deadline)).await
+        self.router.across_switches(|slices| self.release_all(slices, ids, deadline)).await
     }
 
     /// Revokes the leases of all current and deleted users named `owner` in the page that starts at
     /// `from`, and deletes their keys. With `dry_run`, only counts the leases. Idempotent.
     pub async fn revoke_leases_of(
-        &self,
+        self,
         owner: &str,
         from: LeaseId,
         dry_run: bool,

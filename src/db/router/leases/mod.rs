@@ -34,21 +34,27 @@ use crate::state_machine::Fingerprint;
 /// The pause before a revocation retries keys that a transaction has locked.
 const LOCKED_PAUSE: Duration = Duration::from_millis(20);
 
-impl Router {
+/// The operations on leases.
+#[derive(Clone, Copy)]
+pub struct Leases<'a> {
+    pub(super) router: &'a Router,
+}
+
+impl Leases<'_> {
     /// Proposes `Revoke` in the lease's home. Returns the shard map that it used, the number of
     /// ended leases, and the home's remaining work.
     async fn end_lease(
-        &self,
+        self,
         id: LeaseId,
         user: &LeaseUser,
         deadline: Instant,
     ) -> Result<(ShardMap, u64, LeaseBacklog)> {
         loop {
-            let slices = self.slices();
+            let slices = self.router.slices();
             let revoke = LeaseCommand::Revoke { id, user: user.clone() };
             match self.lease_step(slices.home_of(id), revoke, deadline).await {
                 Ok((ended, backlog)) => return Ok((slices, ended, backlog)),
-                Err(error) if self.was_rejected_by_switch(slices, &error) => {}
+                Err(error) if self.router.was_rejected_by_switch(slices, &error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -57,7 +63,7 @@ impl Router {
     /// Deletes the keys of revoked leases in every shard. Each shard is read first, because a read
     /// does not wake a quiesced group.
     pub(super) async fn release_all(
-        &self,
+        self,
         slices: ShardMap,
         ids: &[LeaseId],
         deadline: Instant,
@@ -86,7 +92,7 @@ impl Router {
     /// Runs a linearizable read. It fails if the shard is closed or is receiving copied rows, so a
     /// lease that is missing from its home's report has ended.
     async fn read_leases(
-        &self,
+        self,
         slices: ShardMap,
         shard: ShardId,
         query: LeaseQuery,
@@ -94,19 +100,20 @@ impl Router {
     ) -> Result<LeaseReport> {
         let read = Read::leases(query);
         let shards = (slices, BTreeSet::from([shard]));
-        let reports = Box::pin(self.gather(&read, shards, Freshness::Linearizable, deadline));
+        let reports =
+            Box::pin(self.router.gather(&read, shards, Freshness::Linearizable, deadline));
         Ok(merged(reports.await?.into_complete()?))
     }
 
     /// Proposes a command that does bounded work. Returns the number of leases that it ended, and
     /// the remaining work.
     async fn lease_step(
-        &self,
+        self,
         shard: ShardId,
         command: LeaseCommand,
         deadline: Instant,
     ) -> Result<(u64, LeaseBacklog)> {
-        let command = self.command(Change::Lease(command), None);
+        let command = self.router.command(Change::Lease(command), None);
         match self.propose_lease(shard, command, deadline).await? {
             LeaseOutcome::Progress { ended, backlog } => Ok((ended, backlog)),
             other => Err(lease_error(&other)),
@@ -114,13 +121,13 @@ impl Router {
     }
 
     async fn propose_lease(
-        &self,
+        self,
         shard: ShardId,
         command: Command,
         deadline: Instant,
     ) -> Result<LeaseOutcome> {
         let request_id = command.request_id.clone();
-        match wait(self.shard_of_id(shard)?.propose_command(command)?, deadline).await? {
+        match wait(self.router.shard_of_id(shard)?.propose_command(command)?, deadline).await? {
             Outcome::Lease(outcome) => Ok(*outcome),
             other => Err(rejection_error(other, request_id.as_ref())),
         }
@@ -128,7 +135,7 @@ impl Router {
 
     /// Creates a lease for `owner`, and returns its id.
     pub async fn grant_lease(
-        &self,
+        self,
         ttl: TtlSeconds,
         owner: &str,
         limit: LeaseLimit,
@@ -143,12 +150,12 @@ impl Router {
         let mut others = None;
 
         loop {
-            let slices = self.slices();
+            let slices = self.router.slices();
             let id = new_lease_id(placement, random());
             let leases_max = limit.leases + others.unwrap_or(0) / 2;
             let grant = LeaseCommand::Grant { id, ttl, owner: owner.to_owned(), leases_max };
             let change = Change::Lease(grant);
-            self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
+            self.router.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
             let command = Command { change, request_id: request_id.clone(), attribution: None };
 
             match self.propose_lease(slices.home_of(id), command, deadline).await {
@@ -158,11 +165,11 @@ impl Router {
                     let count = |slices: ShardMap| {
                         self.leases_of_others(slices, slices.home_of(id), owner, deadline)
                     };
-                    others = Some(Box::pin(self.across_switches(count)).await?);
+                    others = Some(Box::pin(self.router.across_switches(count)).await?);
                 }
                 Ok(LeaseOutcome::TooMany) => return Err(limit.exceeded()),
                 Ok(other) => return Err(lease_error(&other)),
-                Err(error) if self.was_rejected_by_switch(slices, &error) => others = None,
+                Err(error) if self.router.was_rejected_by_switch(slices, &error) => others = None,
                 Err(error) => return Err(error),
             }
         }
@@ -170,7 +177,7 @@ impl Router {
 
     /// Renews leases with one command per home. Returns the leases that have ended, in id order.
     pub async fn renew_leases(
-        &self,
+        self,
         ids: &[LeaseId],
         user: &LeaseUser,
         deadline: Instant,
@@ -191,13 +198,13 @@ impl Router {
             }
             Ok(all)
         };
-        self.across_switches(renew).await
+        self.router.across_switches(renew).await
     }
 
     /// Ends a lease and removes its keys. Returns false if the lease had already ended, in which
     /// case any remaining keys are removed too.
     pub async fn revoke_lease(
-        &self,
+        self,
         id: LeaseId,
         user: &LeaseUser,
         deadline: Instant,
@@ -205,7 +212,8 @@ impl Router {
         let (slices, ended, backlog) = self.end_lease(id, user, deadline).await?;
         if slices.count > 1 || backlog != LeaseBacklog::Empty {
             let ids = [id];
-            let released = self.across_switches(|slices| self.release_all(slices, &ids, deadline));
+            let released =
+                self.router.across_switches(|slices| self.release_all(slices, &ids, deadline));
             Box::pin(released).await.map_err(|error| {
                 let message = format!(
                     "lease {id} has ended, but some of its keys may not be deleted yet: {}; revoke it again to wait for them",
@@ -219,7 +227,7 @@ impl Router {
 
     /// Returns a live lease that `user` may use.
     pub async fn get_lease(
-        &self,
+        self,
         id: LeaseId,
         user: &LeaseUser,
         deadline: Instant,
@@ -227,7 +235,7 @@ impl Router {
         let find = |slices: ShardMap| {
             self.read_leases(slices, slices.home_of(id), LeaseQuery::Find(vec![id]), deadline)
         };
-        match self.across_switches(find).await?.leases.pop() {
+        match self.router.across_switches(find).await?.leases.pop() {
             Some(lease) if user.may_use(&lease.owner) => Ok(lease),
             Some(_) => Err(lease_error(&LeaseOutcome::NotOwner(id))),
             None => {
@@ -238,18 +246,18 @@ impl Router {
     }
 
     /// Reads the first keys of a lease from all shards.
-    pub async fn lease_keys(&self, id: LeaseId, deadline: Instant) -> Result<LeaseReport> {
+    pub async fn lease_keys(self, id: LeaseId, deadline: Instant) -> Result<LeaseReport> {
         let read = &Read::leases(LeaseQuery::Keys(id));
         let gather = |slices: ShardMap| async move {
             let shards = (slices, slices.shards().collect());
-            self.gather_resolved(read, &shards, Freshness::Linearizable, deadline).await
+            self.router.gather_resolved(read, &shards, Freshness::Linearizable, deadline).await
         };
-        Ok(merged(self.across_switches(gather).await?))
+        Ok(merged(self.router.across_switches(gather).await?))
     }
 
     /// Returns up to `limit` leases that `user` may use, in id order and starting at `from`.
     pub async fn list_leases(
-        &self,
+        self,
         from: LeaseId,
         user: &LeaseUser,
         limit: usize,
@@ -268,7 +276,7 @@ impl Router {
             }
             Ok(leases)
         };
-        self.across_switches(list).await
+        self.router.across_switches(list).await
     }
 }
 

@@ -16,8 +16,8 @@ use kvstore_core::types::ShardId;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::super::Router;
 use super::super::shard_map::ShardMap;
+use super::Leases;
 use crate::shard::lease_census::LeaseCensus;
 use crate::shard::leases::LeaseQuery;
 
@@ -73,16 +73,16 @@ impl CensusCache {
     }
 }
 
-impl Router {
+impl Leases<'_> {
     /// Returns the recent number of leases in `home` that do not belong to `owner`.
     pub(in crate::router) async fn leases_of_others(
-        &self,
+        self,
         slices: ShardMap,
         home: ShardId,
         owner: &str,
         deadline: Instant,
     ) -> Result<u64> {
-        let entry = Arc::clone(self.lease_censuses.0.lock().entry(home).or_default());
+        let entry = Arc::clone(self.router.lease_censuses.0.lock().entry(home).or_default());
         let mut cached = timeout_at(deadline, entry.lock()).await.map_err(|_| {
             Error::new(Reason::DeadlineExceeded, "the deadline passed; no lease was granted")
         })?;

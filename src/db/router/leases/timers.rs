@@ -224,14 +224,15 @@ impl TimerBatch {
         let commands = match duty {
             Duty::Expire => vec![self.expire(router, deadline).await?],
             Duty::Check(home) => self.check(router, home, deadline).await,
-            Duty::Revoke => match router.release_all(self.slices, &ids, deadline).await {
+            Duty::Revoke => match router.leases().release_all(self.slices, &ids, deadline).await {
                 Ok(()) => vec![LeaseCommand::Expire { ids, at: self.replica.now(), serving_ms: 0 }],
                 Err(error) => self.retry_later(&error),
             },
         };
 
         let deadline = Instant::now() + WITHIN;
-        let steps = commands.into_iter().map(|it| router.lease_step(self.shard, it, deadline));
+        let steps =
+            commands.into_iter().map(|it| router.leases().lease_step(self.shard, it, deadline));
         let steps = try_join_all(steps).await?;
 
         let metrics = router.shard_of_id(self.shard)?.route().metrics()?;
@@ -263,7 +264,7 @@ impl TimerBatch {
     async fn check(&self, router: &Router, home: ShardId, deadline: Instant) -> Vec<LeaseCommand> {
         let query = LeaseQuery::Find(self.ids());
         let live: BTreeMap<_, _> =
-            match router.read_leases(self.slices, home, query, deadline).await {
+            match router.leases().read_leases(self.slices, home, query, deadline).await {
                 Ok(report) => report.leases.iter().map(|lease| (lease.id, lease.left)).collect(),
                 Err(error) => return self.retry_later(&error),
             };

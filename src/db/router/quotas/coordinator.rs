@@ -50,7 +50,7 @@ pub(super) async fn coordinate(router: &Router, node: &Node) {
     loop {
         let started = Instant::now();
         run_round(router, node).await;
-        if !node.watchlist().is_some_and(|list| list.has_backlog()) {
+        if !node.tenants.watchlist().is_some_and(|list| list.has_backlog()) {
             return;
         }
 
@@ -61,12 +61,12 @@ pub(super) async fn coordinate(router: &Router, node: &Node) {
 
 /// Sums all changed tenants, and one batch of the backlog.
 async fn run_round(router: &Router, node: &Node) {
-    let changed = node.watchlist().map_or_default(|mut list| list.take_changed());
+    let changed = node.tenants.watchlist().map_or_default(|mut list| list.take_changed());
     for tenants in changed {
         reconcile(router, node, &tenants, STRAGGLER_WAIT).await;
     }
 
-    let backlog = node.watchlist().and_then(|mut list| list.take_backlog());
+    let backlog = node.tenants.watchlist().and_then(|mut list| list.take_backlog());
     if let Some(tenants) = backlog {
         reconcile(router, node, &tenants, BACKLOG_STRAGGLER_WAIT).await;
     }
@@ -85,7 +85,7 @@ async fn reconcile(router: &Router, node: &Node, tenants: &[String], straggler_w
         && shards.iter().all(|shard| shard.reading.statuses[0].generation == catalog.generation);
 
     let mut events = Vec::new();
-    if let Some(mut watchlist) = node.watchlist() {
+    if let Some(mut watchlist) = node.tenants.watchlist() {
         for (position, tenant) in tenants.iter().enumerate() {
             let quota = catalog.quota_of(tenant.as_bytes());
             let was_marked = shards.iter().any(|it| it.reading.rows[position].mark.is_some());

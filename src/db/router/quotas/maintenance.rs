@@ -48,18 +48,18 @@ impl<'a> QuotaMaintenance<'a> {
         node: &'a Node,
         state: &ClusterState,
     ) {
-        for shard in self.router.misaligned_shards(state.quotas()) {
+        for shard in self.router.catalogs().misaligned_shards(state.quotas()) {
             jobs.start("align quotas", Some(shard), align::<QuotaCatalog>(shard, node));
         }
         if state.quotas().is_unused() {
             return;
         }
 
-        if node.watchlist().is_some_and(|watchlist| watchlist.has_work()) {
+        if node.tenants.watchlist().is_some_and(|watchlist| watchlist.has_work()) {
             jobs.start("coordinate quotas", None, coordinate(self.router, node).map(Ok));
         }
 
-        let meta_term = node.meta_term();
+        let meta_term = node.tenants.meta_term();
         let mut led = Vec::new();
         let mut reporters = self.reporters.lock();
         for shard in self.router.shards() {
@@ -99,7 +99,7 @@ impl<'a> QuotaMaintenance<'a> {
         while let Some(replica) = shard.open_leader() {
             let _permit = self.reports.acquire().await;
             let started = Instant::now();
-            if !reporter.poll(&replica, node.meta_term())
+            if !reporter.poll(&replica, node.tenants.meta_term())
                 || !reporter.send(node, &replica, self.router.slices().count).await?
             {
                 break;

@@ -13,7 +13,7 @@ use crate::node::quotas::ReachedLimits;
 use crate::raft::Replica;
 use crate::router::catalogs::Catalog;
 use crate::router::typed_read::Read;
-use crate::router::{Freshness, Router};
+use crate::router::{Freshness, Router, UsageReports};
 use crate::shard::ReadHandle;
 use crate::shard::tenant_reads::{PAGE_TENANTS_MAX, QuotaQuery, QuotaReading};
 use crate::state_machine::quotas::rows::{TenantRow, Usage};
@@ -70,7 +70,7 @@ impl Catalog for QuotaCatalog {
 
     async fn of_shards(router: &Router, deadline: Instant) -> Result<Vec<Self>> {
         let (_, readings) =
-            router.read_available(&Read::quotas(QuotaQuery::Catalog), deadline).await?;
+            router.catalogs().read_available(&Read::quotas(QuotaQuery::Catalog), deadline).await?;
         Ok(readings.into_iter().map(|reading| reading.catalog).collect())
     }
 
@@ -87,22 +87,22 @@ impl Catalog for QuotaCatalog {
     }
 }
 
-impl Router {
+impl<'a> UsageReports<'a> {
     /// Runs `query` on each shard.
     fn read_quotas(
-        &self,
+        self,
         query: QuotaQuery,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<QuotaReading>> {
+    ) -> BoxFuture<'a, Result<QuotaReading>> {
         // Any replica may report the status, because a restore sets quotas in closed shards.
         let is_page = matches!(query, QuotaQuery::Page { .. });
         let freshness = if is_page { Freshness::Linearizable } else { Freshness::Stale };
 
         Box::pin(async move {
             let read = Read::quotas(query.clone());
-            let parts = self.across_switches(async |slices| {
+            let parts = self.router.across_switches(async |slices| {
                 let shards = (slices, slices.shards().collect());
-                self.gather(&read, shards, freshness, deadline).await?.into_complete()
+                self.router.gather(&read, shards, freshness, deadline).await?.into_complete()
             });
 
             let mut reading = QuotaReading::default();
@@ -114,7 +114,7 @@ impl Router {
     }
 
     /// True if every shard confirms in time that it has counted its keys for `catalog`.
-    pub async fn has_counted(&self, catalog: &QuotaCatalog, deadline: Instant) -> bool {
+    pub async fn has_counted(self, catalog: &QuotaCatalog, deadline: Instant) -> bool {
         let reading = self.read_quotas(QuotaQuery::Tenants(Vec::new()), deadline).await;
         reading.is_ok_and(|reading| reading.is_counted(catalog.generation))
     }
@@ -124,14 +124,14 @@ impl Router {
     /// # Errors
     ///
     /// The error of an unavailable shard.
-    pub async fn tenant_page<'a>(
-        &self,
-        catalog: &'a QuotaCatalog,
+    pub async fn tenant_page<'c>(
+        self,
+        catalog: &'c QuotaCatalog,
         prefix: &str,
         start: &str,
         limit: usize,
         deadline: Instant,
-    ) -> Result<TenantPage<'a>> {
+    ) -> Result<TenantPage<'c>> {
         let query = QuotaQuery::Page {
             prefix: prefix.to_owned(),
             start: start.max(prefix).to_owned(),

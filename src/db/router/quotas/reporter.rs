@@ -102,7 +102,7 @@ impl Reporter {
             return Ok(self.cursor.is_some());
         }
 
-        let receipt = node.report_tenants(report).await?;
+        let receipt = node.tenants.report_tenants(report).await?;
         if receipt.accepted_changes {
             self.changed = Vec::new();
             self.has_gap = false;

@@ -52,7 +52,7 @@ impl<'a> EtcdExport<'a> {
     pub async fn start(router: &'a Router, timeout: Duration) -> EtcdResult<Self> {
         let view = RetainedView::take(router).await?;
 
-        let shard = router.etcd_shard().id();
+        let shard = router.etcd().etcd_shard().id();
         let deadline = Instant::now() + timeout;
         let page = router.export(&view.snapshot, shard, ExportRequest::Summary, deadline).await?;
         let ExportOutcome::Summary(summary) = page.outcome else { return Err(malformed().into()) };
@@ -77,7 +77,7 @@ impl<'a> EtcdExport<'a> {
     pub async fn next(&mut self, deadline: Instant) -> EtcdResult<Option<Vec<EtcdExportItem>>> {
         if let Some((view, request)) = self.view.as_ref().zip(self.requests.pop()) {
             // The revision of a restore is a discontinuity, and has no deletes.
-            let shard = self.router.etcd_shard().id();
+            let shard = self.router.etcd().etcd_shard().id();
             let page = self.router.export(&view.snapshot, shard, request, deadline).await?;
             if let ExportOutcome::More(request) = page.outcome {
                 self.requests.push(request);
@@ -116,13 +116,13 @@ impl<'a> RetainedView<'a> {
 
     async fn take_current(router: &'a Router, deadline: Instant) -> EtcdResult<Self> {
         // This read makes a new shard enter etcd mode.
-        router.etcd_revisions(Freshness::Linearizable, deadline).await?;
+        router.etcd().etcd_revisions(Freshness::Linearizable, deadline).await?;
         Ok(Self::new(router, router.snapshot(deadline).await?))
     }
 
     /// Takes a view without a read barrier. Fails with `cause` if this node has no replica.
     fn take_local(router: &'a Router, cause: Error) -> Result<Self> {
-        let shard = router.etcd_shard();
+        let shard = router.etcd().etcd_shard();
         let Some(handle) = shard.read_handle(Freshness::Stale) else { return Err(cause) };
         let id = new_id();
         let snapshot = Snapshot { id, slices: router.slices(), positions: BTreeMap::new() };

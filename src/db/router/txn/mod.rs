@@ -54,7 +54,7 @@ impl Router {
     ) -> Result<impl Future<Output = Result<TxnOutcome>> + use<>> {
         self.sample_write(txn.keys());
         if txn.leases().next().is_some() {
-            return self.leased_txn(txn, request_id, deadline).map(Either::Left);
+            return self.leases().leased_txn(txn, request_id, deadline).map(Either::Left);
         }
 
         let slices = self.slices();

@@ -24,7 +24,7 @@ pub(super) fn expose(components: Arc<Components>, metrics: &Metrics) {
     metrics.on_scrape(Box::new(move || {
         let Some(node) = components.node() else { return };
         let mut exported = exported.lock();
-        let links = node.links();
+        let links = node.health.links();
 
         for state in LinkState::ALL {
             for removed in exported.keys().filter(|peer| !links.contains_key(*peer)) {

@@ -26,7 +26,7 @@ pub(super) fn expose(components: Arc<Components>, metrics: &Metrics) {
         let state = node.meta().state();
         cordoned.set(state.is_some_and(|state| state.is_cordoned(node.name())).into());
 
-        let health = node.health_of(node.name()).unwrap_or_default();
+        let health = node.health.health_of(node.name()).unwrap_or_default();
         for reason in Degradation::ALL {
             let is_cause = health.degradation == Some(reason);
             degraded.with_label_values(&[reason.name()]).set(is_cause.into());

@@ -17,7 +17,7 @@ pub(super) fn expose(components: Arc<Components>, metrics: &Metrics) {
 
     metrics.on_scrape(Box::new(move || {
         let Some(node) = components.node() else { return };
-        let counts = node.tenant_counts();
+        let counts = node.tenants.tenant_counts();
         filling.set(counts.filling.cast_signed());
         full.set(counts.full.cast_signed());
     }));

@@ -21,7 +21,7 @@ pub(super) fn describe(
 ) -> usize {
     let statuses = node.status();
     let is_led = |status: &Status| status.leader.is_some();
-    let degradation = |name: &NodeName| node.health_of(name)?.degradation;
+    let degradation = |name: &NodeName| node.health.health_of(name)?.degradation;
     let describe_degraded = |name: &NodeName| Some(format!("{name} ({})", degradation(name)?));
     signals.degraded = state.members.keys().filter_map(describe_degraded).collect();
 

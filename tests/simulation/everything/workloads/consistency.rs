@@ -42,7 +42,8 @@ impl Workload for ConsistencyChecks {
 
 /// Checks all groups. Returns true if the check was conclusive for all of them.
 async fn check(client: &Client<'_>) -> Check<bool> {
-    let Ok(reports) = client.call(async |at, _| at.node.check_consistency().await).await else {
+    let Ok(reports) = client.call(async |at, _| at.node.checker.check_consistency().await).await
+    else {
         return Ok(false);
     };
     let mut is_conclusive = true;

@@ -45,7 +45,9 @@ impl Workload for Counts {
 /// Returns the number of keys according to a random node, unless it is an estimate.
 async fn exact_keys(client: &Client<'_>) -> Result<Option<u64>> {
     let counts = client
-        .call(async |at, _| at.router.counts(at.node.has_capability(Capability::ExactCounts)).await)
+        .call(async |at, _| {
+            at.router.statistics().counts(at.node.has_capability(Capability::ExactCounts)).await
+        })
         .await?;
     Ok(counts.is_exact.then(|| counts.shards.iter().map(|shard| shard.statistics.keys).sum()))
 }

@@ -227,13 +227,16 @@ async fn revoke_by_owner(client: &Client<'_>) -> Check {
         let router = at.api.router(allow(&call.caller, Permission::Admin)?);
         // The low limit makes the grant take a census if its home has another lease.
         let limit = LeaseLimit { leases: 1, has_shares: at.api.has_lease_shares() };
-        let id = match router.grant_lease(ttl, &owner, limit, None, call.deadline).await {
+        let id = match router.leases().grant_lease(ttl, &owner, limit, None, call.deadline).await {
             Err(error) if error.reason() == Reason::LimitExceeded => {
-                router.grant_lease(ttl, &owner, LeaseLimit::new(false), None, call.deadline).await?
+                router
+                    .leases()
+                    .grant_lease(ttl, &owner, LeaseLimit::new(false), None, call.deadline)
+                    .await?
             }
             granted => granted?,
         };
-        router.revoke_leases_of(&owner, LeaseId::MIN, false, call.deadline).await?;
+        router.leases().revoke_leases_of(&owner, LeaseId::MIN, false, call.deadline).await?;
         Ok(id.get())
     });
     let Ok(id) = Box::pin(revoked).await else { return Ok(()) };

@@ -128,7 +128,7 @@ impl PastBank {
             // A node with another clock may reject the time, or the token after a correction.
             let page = client.call(async |at, call| {
                 if request.time_ms == 0 {
-                    request.time_ms = at.node.cluster_time().as_millis() - age_ms;
+                    request.time_ms = at.node.clock.cluster_time().as_millis() - age_ms;
                 }
                 Ok(at.api.read_at(request.clone(), call).await)
             });

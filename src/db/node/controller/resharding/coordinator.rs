@@ -195,7 +195,7 @@ impl Coordinator<'_> {
 
     async fn back_off(&mut self, error: &Error, state: &ClusterState) {
         if error.reason() == Reason::DiskFull
-            || (!self.blocks_clients() && self.node.has_split_filled_a_disk(state).await)
+            || (!self.blocks_clients() && self.node.splits.has_split_filled_a_disk(state).await)
         {
             self.full_disk_failures += 1;
             if self.full_disk_failures >= FULL_DISK_FAILURES_MAX

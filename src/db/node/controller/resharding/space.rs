@@ -13,7 +13,7 @@ use kvstore_core::types::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::estimate::{CopySize, Overhead, target_sizes};
-use crate::node::Node;
+use crate::node::controller::shard_count::SplitPlanner;
 use crate::node::controller::split_prediction::{ShardSize, SplitPrediction, SurveyEffort};
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
@@ -74,7 +74,7 @@ impl DiskNeed {
     }
 }
 
-impl Node {
+impl SplitPlanner {
     /// True if a node with a target has no space for the copy.
     pub(super) async fn has_split_filled_a_disk(&self, state: &ClusterState) -> bool {
         let reports = self.space_reports(state).await;
@@ -92,7 +92,7 @@ impl Node {
         let nodes: Vec<_> = state
             .members
             .keys()
-            .filter(|node| asks_peers || *node == self.name())
+            .filter(|node| asks_peers || *node == self.host.name())
             .cloned()
             .collect();
 
@@ -101,24 +101,25 @@ impl Node {
     }
 
     async fn space_report_of(&self, node: &NodeName) -> Option<SpaceReport> {
-        if node == self.name() {
+        if node == self.host.name() {
             return Some(self.space_report());
         }
 
-        let limit = self.settings.election_timeout * RESPONSE_TIMEOUTS;
-        RPC.call(self, node, &(), limit).await.ok()
+        let limit = self.host.settings.election_timeout * RESPONSE_TIMEOUTS;
+        RPC.call(&self.host, node, &(), limit).await.ok()
     }
 
     fn space_report(&self) -> SpaceReport {
-        let disk = &self.settings.room;
+        let disk = &self.host.settings.room;
         let is_full = disk.last_pressure() == DiskPressure::Full;
         let spare_bytes = if is_full { 0 } else { blocking(|| disk.spare_bytes()) };
-        let Some(state) = self.meta.state() else {
+        let Some(state) = self.host.meta.state() else {
             return SpaceReport { spare_bytes, ..SpaceReport::default() };
         };
 
-        let replicas = self.replicas();
-        let sources = state.current_groups().ids().filter_map(|id| self.replica(GroupId(id.0)));
+        let replicas = self.host.replicas();
+        let sources =
+            state.current_groups().ids().filter_map(|id| self.host.replica(GroupId(id.0)));
         let footprints: BTreeMap<_, _> = sources.map(|it| (it.group().0, footprint(&it))).collect();
         let replica_bytes: BTreeMap<_, _> =
             footprints.iter().map(|(id, rows)| (*id, rows.data_bytes())).collect();
@@ -139,11 +140,15 @@ impl Node {
 
     fn overhead(&self, change_log_bytes: u64) -> Overhead {
         Overhead {
-            log_bytes: self.log.disk_bytes(),
-            log_bytes_max: self.limits.log_bytes,
-            segment_bytes: self.log.segment_bytes(),
-            unflushed_bytes: self.environment.unflushed_bytes(),
-            compaction_bytes: self.limits.snapshot_bytes.saturating_mul(FLUSHES_PER_COMPACTION),
+            log_bytes: self.host.log.disk_bytes(),
+            log_bytes_max: self.host.limits.log_bytes,
+            segment_bytes: self.host.log.segment_bytes(),
+            unflushed_bytes: self.host.environment.unflushed_bytes(),
+            compaction_bytes: self
+                .host
+                .limits
+                .snapshot_bytes
+                .saturating_mul(FLUSHES_PER_COMPACTION),
             change_log_bytes,
         }
     }
@@ -194,7 +199,7 @@ impl Node {
 
     /// Queries the space that remains for the tables of a copy.
     pub fn space_for_copied_tables(&self) -> u64 {
-        let disk = &self.settings.room;
+        let disk = &self.host.settings.room;
         self.overhead(0).space_for_tables(disk.spare_bytes().saturating_sub(disk.copy_margin()))
     }
 }

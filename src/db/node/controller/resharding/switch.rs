@@ -92,7 +92,7 @@ impl<'a> Switch<'a> {
         let node = self.attempt.node;
         if self.failures > 1
             && let Some(state) = node.meta().state()
-            && node.has_split_filled_a_disk(&state).await
+            && node.splits.has_split_filled_a_disk(&state).await
         {
             return Err(Error::new(Reason::DiskFull, "the switch fails while a disk is full"));
         }
@@ -171,7 +171,7 @@ impl<'a> Switch<'a> {
         let attempt = self.attempt;
         let commit = async {
             // The targets' history clocks must pass the times that reads have closed in the sources.
-            if let Some(command) = attempt.node.history_time_report() {
+            if let Some(command) = attempt.node.clock.history_time_report() {
                 attempt.commit_to_all(attempt.plan.targets, command.change).await?;
             }
 

@@ -17,20 +17,25 @@ mod monitor;
 mod tests;
 mod workload;
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvstore_core::cluster::{
     ClusterState, NodeLifecycle, NodeName, ShardLayout, SplitPreference, SplitRequest,
     TransitionError, Weight,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use self::assessment::Assessment;
 pub(super) use self::monitor::WorkloadMonitor;
 pub use self::workload::CpuMeter;
 pub(in crate::node) use self::workload::Workload;
 use self::workload::{Poll, Reports};
-use crate::node::Node;
+use super::{PublishedCountdown, SplitPolicy};
+use crate::node::Host;
+use crate::node::health::HealthMonitor;
 use crate::node::request_mix::RequestMix;
 
 const SAMPLES_PER_WINDOW: u32 = 60;
@@ -143,7 +148,40 @@ fn may_grow(state: &ClusterState) -> bool {
     !state.is_splitting() && nodes > replicas.max(shards) && 2 * nodes >= 3 * chosen_for
 }
 
-impl Node {
+/// Decides when the cluster should change its shard count, and whether the result would fit.
+pub struct SplitPlanner {
+    pub(super) host: Arc<Host>,
+    pub(super) health: Arc<HealthMonitor>,
+    pub(super) split_policy: OnceLock<SplitPolicy>,
+    pub(super) workload: Workload,
+    /// The countdown of the automatic split, while this node leads the meta group.
+    pub(super) split_countdown: Mutex<Option<PublishedCountdown>>,
+    /// Allows one prediction of the shard sizes at a time.
+    pub(super) split_predictions: Arc<Semaphore>,
+}
+
+impl SplitPlanner {
+    pub(in crate::node) fn new(host: &Arc<Host>, health: &Arc<HealthMonitor>) -> Arc<Self> {
+        Arc::new(Self {
+            host: Arc::clone(host),
+            health: Arc::clone(health),
+            split_policy: OnceLock::new(),
+            workload: Workload::default(),
+            split_countdown: Mutex::default(),
+            split_predictions: Arc::new(Semaphore::new(1)),
+        })
+    }
+
+    /// Sets the node's split settings. Must be called at most once, before the node's tasks start.
+    pub fn set_split_policy(&self, policy: SplitPolicy) {
+        assert!(self.split_policy.set(policy).is_ok(), "the split policy is already set");
+    }
+
+    /// The node's split settings.
+    pub fn split_policy(&self) -> SplitPolicy {
+        self.split_policy.get().copied().unwrap_or_default()
+    }
+
     /// Returns the automatic split that the cluster needs, as far as this node knows.
     pub(super) fn split_proposal(&self, state: &ClusterState) -> Option<SplitProposal> {
         let policy = self.split_policy();
@@ -181,7 +219,9 @@ impl Node {
     /// Chooses the count of an operator's first split, unless the request or the settings have one.
     pub async fn complete_split_request(&self, request: SplitRequest) -> SplitRequest {
         let is_open = |state: &ClusterState| request.shards.is_none() && state.awaits_split();
-        let Some(state) = self.meta.state().filter(|state| is_open(state)) else { return request };
+        let Some(state) = self.host.meta.state().filter(|state| is_open(state)) else {
+            return request;
+        };
         let adaptive = self.split_policy().adaptive_in(&state);
         let Some(adaptive) = adaptive.filter(|_| state.has_version()) else { return request };
 
@@ -202,7 +242,7 @@ impl Node {
     /// Polls all nodes, and returns a clearly better shard count if there is one. Returns `None` if a
     /// node does not respond, because the other nodes' requests are not representative.
     pub async fn shard_recommendation(&self) -> Option<Recommendation> {
-        let state = self.meta.state()?;
+        let state = self.host.meta.state()?;
         let adaptive = self.split_policy().adaptive_in(&state)?;
         if !state.has_version() || state.is_splitting() || state.is_etcd_mode() {
             return None;
@@ -217,7 +257,7 @@ impl Node {
 
     /// Explains why the member `name` holds no replica. `None` if it holds one or is being drained.
     pub fn why_no_replica(&self, name: &NodeName) -> Option<String> {
-        let state = self.meta.state()?;
+        let state = self.host.meta.state()?;
         let member = state.members.get(name).filter(|it| it.life == NodeLifecycle::Member)?;
         if state.numbered().any(|(id, _)| state.replica_on(id, name).is_some()) {
             return None;

@@ -35,7 +35,7 @@ impl WorkloadMonitor {
         reached: &BTreeSet<NodeName>,
         adaptive: AdaptivePolicy,
     ) {
-        let policy = node.split_policy();
+        let policy = node.splits.split_policy();
         let is_needed = state.has_version()
             && may_grow(state)
             && !state.splits_only_on_request(policy.preference);
@@ -50,8 +50,9 @@ impl WorkloadMonitor {
         }
 
         let nodes: Vec<NodeName> = reached.iter().cloned().collect();
-        let previous = node.announced_proposal(state);
-        let reports = node.poll_workloads(nodes.clone(), Poll::Announce(previous.clone())).await;
+        let previous = node.splits.announced_proposal(state);
+        let reports =
+            node.splits.poll_workloads(nodes.clone(), Poll::Announce(previous.clone())).await;
         self.reports.extend(reports);
         self.polled_at = Some(Instant::now());
         if !state.missing_for_split(&self.reports.keys().cloned().collect()).is_empty() {
@@ -68,7 +69,7 @@ impl WorkloadMonitor {
         self.time_to_fit = hurried.and_then(|it| assessment.time_to_fit(it.shards, growth));
 
         if proposal != previous {
-            node.poll_workloads(nodes, Poll::Announce(proposal)).await;
+            node.splits.poll_workloads(nodes, Poll::Announce(proposal)).await;
         }
     }
 

@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::cost_model::Utilization;
-use super::{SAMPLES_PER_WINDOW, SplitProposal};
-use crate::node::Node;
+use super::{SAMPLES_PER_WINDOW, SplitPlanner, SplitProposal};
 use crate::node::controller::resharding::space::footprint;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::node::request_mix::{RequestMix, RequestSampler};
@@ -77,7 +76,7 @@ struct Sample {
     utilization: Utilization,
 }
 
-impl Node {
+impl SplitPlanner {
     /// Keeps the load window up to date.
     pub(in crate::node) async fn measure_workload(self: Arc<Self>) {
         let Some(policy) = self.split_policy().adaptive else {
@@ -116,12 +115,12 @@ impl Node {
     }
 
     async fn poll_workload(&self, node: &NodeName, poll: &Poll) -> Option<WorkloadReport> {
-        if node == self.name() {
+        if node == self.host.name() {
             return Some(self.handle_poll(poll));
         }
 
-        let limit = self.settings.election_timeout + self.round_trip_allowance(node);
-        RPC.call(self, node, poll, limit).await.ok()
+        let limit = self.host.settings.election_timeout + self.health.round_trip_allowance(node);
+        RPC.call(&self.host, node, poll, limit).await.ok()
     }
 
     fn handle_poll(&self, poll: &Poll) -> WorkloadReport {
@@ -134,7 +133,7 @@ impl Node {
         let replicas = self.serving_replicas();
         let sizes = replicas.iter().map(|replica| footprint(replica).data_bytes());
         let shard_bytes = sizes.max().unwrap_or(0);
-        let volume = blocking(|| self.settings.fs.space(&self.directory));
+        let volume = blocking(|| self.host.settings.fs.space(&self.host.directory));
         let spare_bytes = blocking(|| self.space_for_copied_tables());
 
         let samples = self.workload.samples.lock();
@@ -159,11 +158,11 @@ impl Node {
     }
 
     pub(super) fn request_sampler(&self) -> &RequestSampler {
-        self.routes()[0].request_sampler()
+        self.host.routes()[0].request_sampler()
     }
 
     fn serving_replicas(&self) -> Vec<Arc<Replica>> {
-        let Some(state) = self.meta.state() else { return Vec::new() };
-        state.current_groups().ids().filter_map(|id| self.replica(GroupId(id.0))).collect()
+        let Some(state) = self.host.meta.state() else { return Vec::new() };
+        state.current_groups().ids().filter_map(|id| self.host.replica(GroupId(id.0))).collect()
     }
 }

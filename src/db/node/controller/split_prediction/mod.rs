@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use self::survey::{RowVisitor, WorkLimit, survey};
-use crate::node::Node;
+use crate::node::controller::shard_count::SplitPlanner;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::offload;
@@ -133,7 +133,7 @@ impl SplitPrediction {
     }
 }
 
-impl Node {
+impl SplitPlanner {
     /// Returns the encoded response to another node's request.
     pub(in crate::node) async fn respond_with_prediction(
         self: Arc<Self>,
@@ -165,14 +165,16 @@ impl Node {
     /// Assigns each source to the usable replica whose node has the least to read, preferably this node.
     fn assign_sources(&self, state: &ClusterState) -> Result<BTreeMap<NodeName, Vec<u32>>> {
         let is_usable = |node: &&NodeName| {
-            *node == self.name()
-                || self.settings.transport.reaches(node) && !self.meta.route().avoids(node)
+            *node == self.host.name()
+                || self.host.settings.transport.reaches(node)
+                    && !self.host.meta.route().avoids(node)
         };
 
         let mut assigned = BTreeMap::<NodeName, Vec<u32>>::new();
         for (id, shard) in state.serving() {
-            let work =
-                |node: &&NodeName| (assigned.get(*node).map_or(0, Vec::len), *node != self.name());
+            let work = |node: &&NodeName| {
+                (assigned.get(*node).map_or(0, Vec::len), *node != self.host.name())
+            };
             let intact = shard.voters.iter().filter(|(replica, _)| !shard.void.contains(replica));
             let holder = intact.map(|(_, node)| node).filter(is_usable).min_by_key(work);
             assigned.entry(holder.ok_or_else(no_replica)?.clone()).or_default().push(id.0);
@@ -185,10 +187,10 @@ impl Node {
         holder: NodeName,
         request: SurveyRequest,
     ) -> Result<SplitPrediction> {
-        if holder == *self.name() {
+        if holder == *self.host.name() {
             return self.predict_locally(request).await;
         }
-        if !self.has_capability(Capability::SplitPostponement) {
+        if !self.host.has_capability(Capability::SplitPostponement) {
             let message = format!(
                 "below cluster version {}, only a node that stores the keys can predict the shard sizes; send the request to node {holder}",
                 Capability::SplitPostponement.since()
@@ -196,7 +198,7 @@ impl Node {
             return Err(Error::new(Reason::FailedPrecondition, message));
         }
 
-        let prediction = RPC.call(self, &holder, &request, RESPONSE_TIMEOUT).await.flatten();
+        let prediction = RPC.call(&self.host, &holder, &request, RESPONSE_TIMEOUT).await.flatten();
         prediction.map_err(|why| {
             let message = format!("node {holder} did not predict the shard sizes: {why}");
             Error::new(Reason::NotServing, message)
@@ -206,7 +208,7 @@ impl Node {
     async fn predict_locally(self: &Arc<Self>, request: SurveyRequest) -> Result<SplitPrediction> {
         let SurveyRequest { layout, mut sources, effort } = request;
         if sources.is_empty() {
-            sources.push(self.meta.state().ok_or_else(no_replica)?.unsplit_id().0);
+            sources.push(self.host.meta.state().ok_or_else(no_replica)?.unsplit_id().0);
         }
         if !(1..=SHARDS_MAX).contains(&layout.shards) {
             let message =
@@ -221,17 +223,18 @@ impl Node {
         })?;
 
         // Include the latest writes if possible. A slightly stale replica is good enough otherwise.
-        let readable = |source: &u32| self.replica(GroupId(*source)).filter(|it| it.may_read(true));
+        let readable =
+            |source: &u32| self.host.replica(GroupId(*source)).filter(|it| it.may_read(true));
         let replicas =
             sources.iter().map(readable).collect::<Option<Vec<_>>>().ok_or_else(no_replica)?;
         let confirmed = join_all(replicas.iter().map(|replica| replica.confirm()));
-        let _ = timeout(self.settings.election_timeout, confirmed).await;
+        let _ = timeout(self.host.settings.election_timeout, confirmed).await;
         drop(replicas);
 
-        let node = Arc::clone(self);
+        let planner = Arc::clone(self);
         let surveyed = offload(move || {
             let _permit = permit;
-            node.survey_sources(&sources, layout, effort)
+            planner.survey_sources(&sources, layout, effort)
         });
         surveyed.await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
     }
@@ -243,7 +246,7 @@ impl Node {
         layout: ShardLayout,
         effort: SurveyEffort,
     ) -> Result<SplitPrediction> {
-        let state = self.meta.state().ok_or_else(no_replica)?;
+        let state = self.host.meta.state().ok_or_else(no_replica)?;
         let count = u32::try_from(sources.len()).unwrap_or(u32::MAX);
         let time = match effort {
             SurveyEffort::Thorough => PHASE_LIMIT.time,
@@ -276,7 +279,7 @@ impl Node {
         direction: Direction,
         visit: &mut RowVisitor<'_>,
     ) -> Result<()> {
-        let replica = self.replica(group).filter(|_| !self.stopping.is_cancelled());
+        let replica = self.host.replica(group).filter(|_| !self.host.stopping.is_cancelled());
         replica.ok_or_else(no_replica)?.state().with_engine(|engine| {
             let mut rows = engine.scan(range, direction)?;
             while rows.next()?.is_some_and(|row| visit(row.key, row.value)) {}
@@ -292,7 +295,7 @@ impl Node {
     /// another prediction runs; NOT_SERVING if no replica can be read.
     pub async fn predict_split(self: &Arc<Self>, request: SplitRequest) -> Result<SplitPrediction> {
         let rejected = |why: String| Error::new(Reason::FailedPrecondition, why);
-        let state = self.meta.confirmed().await?;
+        let state = self.host.meta.confirmed().await?;
         if state.is_splitting() {
             return Err(rejected(
                 "the split has begun; `kvstore status` shows its progress".to_owned(),

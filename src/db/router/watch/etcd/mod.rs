@@ -167,7 +167,7 @@ impl WatchSet {
         let end = Position { next: current + 1, checksum: None };
         Self {
             router: router.clone(),
-            feed: router.hub.feed(router, router.slices(), router.etcd_shard().id(), end),
+            feed: router.hub.feed(router, router.slices(), router.etcd().etcd_shard().id(), end),
             watches: BTreeMap::new(),
             unread: BTreeSet::new(),
             notified: Arc::default(),
@@ -357,7 +357,9 @@ impl WatchSet {
             && let Some(&(from, _)) = self.unread.first()
             && from < self.feed.first()
         {
-            self.catch_up = Some((from, self.router.clone().old_changes(from).boxed()));
+            let router = self.router.clone();
+            let read = async move { router.etcd().old_changes(from).await };
+            self.catch_up = Some((from, read.boxed()));
         }
 
         let Some((from, read)) = &mut self.catch_up else { return Poll::Pending };

@@ -174,13 +174,14 @@ async fn load(
 
 async fn read_page(router: &Router, revision: Revision, keys: Vec<Key>) -> Result<ValuePage> {
     let read = Read::detached_values(revision, keys);
-    let outcome = router.read_outcome(&read, Freshness::Stale, Instant::now() + READ_WITHIN).await;
+    let outcome =
+        router.etcd().read_outcome(&read, Freshness::Stale, Instant::now() + READ_WITHIN).await;
 
     match outcome.and_then(|outcome| Ok(outcome.result?)) {
         Ok(EtcdResponse::Page { result, .. }) => Ok(ValuePage::Records(result.records)),
         Ok(_) => Err(mismatch(revision)),
         Err(EtcdFailure::Rejected(EtcdError::Compacted)) => {
-            Ok(match Box::pin(router.trimmed_before(revision)).await? {
+            Ok(match Box::pin(router.etcd().trimmed_before(revision)).await? {
                 OldChanges::TrimmedBefore(oldest) => ValuePage::TrimmedBefore(oldest),
                 OldChanges::Found(_) | OldChanges::Unavailable => ValuePage::Unavailable,
             })

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::READ_WITHIN;
 use super::super::feed::ChangeList;
-use crate::router::{EtcdFailure, EtcdResult, Freshness, RevisionBounds, Router};
+use crate::router::{Etcd, EtcdFailure, EtcdResult, Freshness, RevisionBounds};
 
 /// The pause before a failed catch-up read is retried.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -27,27 +27,28 @@ pub(super) enum OldChanges {
     Unavailable,
 }
 
-impl Router {
+impl Etcd<'_> {
     /// Reads changes from the change log. Fails only if retrying is pointless.
     pub(super) async fn old_changes(self, from: Revision) -> Result<OldChanges> {
-        let read = self.with_read_permit(self.account.as_ref(), move |router| async move {
-            let shard = router.etcd_shard().id();
-            if let Some(changes) = router.hub.large_changes.get(shard, from) {
-                return Ok(OldChanges::Found(changes));
-            }
-
-            let read = router
-                .changes_of(router.slices(), shard, from, Freshness::Stale, READ_WITHIN)
-                .await?;
-            match read.changes.filter(|changes| !changes.rows.is_empty()) {
-                Some(changes) => {
-                    Ok(OldChanges::Found(router.hub.large_changes.decode(shard, &changes)))
+        let read =
+            self.router.with_read_permit(self.router.account.as_ref(), move |router| async move {
+                let shard = router.etcd().etcd_shard().id();
+                if let Some(changes) = router.hub.large_changes.get(shard, from) {
+                    return Ok(OldChanges::Found(changes));
                 }
-                // The replica is behind the one that the feed reads.
-                None if read.next <= from => Ok(OldChanges::Unavailable),
-                None => Box::pin(router.trimmed_before(from)).await,
-            }
-        });
+
+                let read = router
+                    .changes_of(router.slices(), shard, from, Freshness::Stale, READ_WITHIN)
+                    .await?;
+                match read.changes.filter(|changes| !changes.rows.is_empty()) {
+                    Some(changes) => {
+                        Ok(OldChanges::Found(router.hub.large_changes.decode(shard, &changes)))
+                    }
+                    // The replica is behind the one that the feed reads.
+                    None if read.next <= from => Ok(OldChanges::Unavailable),
+                    None => Box::pin(router.etcd().trimmed_before(from)).await,
+                }
+            });
 
         match read.await {
             Ok(OldChanges::Unavailable) => {}
@@ -58,7 +59,7 @@ impl Router {
         Ok(OldChanges::Unavailable)
     }
 
-    pub(super) async fn trimmed_before(&self, missing: Revision) -> Result<OldChanges> {
+    pub(super) async fn trimmed_before(self, missing: Revision) -> Result<OldChanges> {
         match self.etcd_revisions(Freshness::Stale, Instant::now() + READ_WITHIN).await {
             Ok(bounds) => {
                 Ok(OldChanges::TrimmedBefore(bounds.compacted.unwrap_or(0).max(missing + 1)))
@@ -73,7 +74,7 @@ impl Router {
     /// The read is linearizable, because a follower acknowledges a forwarded write before applying
     /// it, and a client's watch must start after its own writes. Without a quorum any replica's
     /// revisions are used, because etcd also creates watches without a leader.
-    pub async fn etcd_watch_bounds(&self, deadline: Instant) -> EtcdResult<RevisionBounds> {
+    pub async fn etcd_watch_bounds(self, deadline: Instant) -> EtcdResult<RevisionBounds> {
         let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
         let quorum_deadline = halfway.min(Instant::now() + QUORUM_WITHIN);
 

@@ -106,7 +106,7 @@ impl Leases {
         let revoked = client.call(async |node, call| {
             let router = node.api.router(allow(&Caller::OPEN, Permission::Known)?);
             let user = LeaseScope::user("", &["lease/".to_owned()]);
-            Ok(router.etcd_revoke(lease, user, call.deadline).await)
+            Ok(router.etcd().etcd_revoke(lease, user, call.deadline).await)
         });
         if let Ok(Ok(revision)) = revoked.await {
             self.0.history.see(revision.cast_signed());
