@@ -13,8 +13,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-
-	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
 const (
@@ -82,9 +80,6 @@ func (c *Client) Cache(ctx context.Context, prefix string, given ...Option) (*Ca
 
 	ctx, cancel := deadline(ctx, c.timeout)
 	defer cancel()
-	if err := c.checkVersion(ctx, &pb.WatchRequest{Filter: o.filter}); err != nil {
-		return nil, err
-	}
 
 	watch := []Option{WithState(), WithProgress(), option("WithFilter", callWatch, func(w *options) { w.filter = o.filter })}
 	if prefix != "" {

@@ -26,7 +26,7 @@ type watchFeed struct {
 func newWatchFeed(t *testing.T, first any) *watchFeed {
 	feed := &watchFeed{steps: make(chan any, 8)}
 	feed.steps <- first
-	feed.client = connectUpgraded(t, &fake{onWatch: func(request *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
+	feed.client = connectWithRing(t, &fake{onWatch: func(request *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
 		feed.request.Store(request)
 		feed.opened.Add(1)
 		defer feed.ended.Add(1)

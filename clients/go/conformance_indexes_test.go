@@ -26,7 +26,7 @@ func (r *caseRun) index(ctx context.Context, name string, step map[string]any) (
 		index, err := r.client.CreateIndex(ctx, definition, options...)
 		return shapeOfIndex(index), err
 	case "list_indexes":
-		indexes, err := r.client.IndexStats(ctx)
+		indexes, err := r.client.ListIndexes(ctx)
 		for _, index := range indexes {
 			if index.Name == name {
 				return shapeOfIndexStats(index), nil
@@ -91,8 +91,8 @@ func shapeOfIndex(index *kvstore.IndexInfo) map[string]any {
 	}
 }
 
-func shapeOfIndexStats(stats *kvstore.IndexStats) map[string]any {
-	shape := shapeOfIndex(&stats.IndexInfo)
+func shapeOfIndexStats(stats *kvstore.IndexInfo) map[string]any {
+	shape := shapeOfIndex(stats)
 	shape["pattern"] = stats.Pattern
 	if stats.SizeBytes != nil {
 		shape["size_bytes"] = number(*stats.SizeBytes)
@@ -106,7 +106,7 @@ func shapeOfIndexStats(stats *kvstore.IndexStats) map[string]any {
 	return shape
 }
 
-func shapeOfPlan(plan *kvstore.QueryProfile, err error) (map[string]any, error) {
+func shapeOfPlan(plan *kvstore.QueryPlan, err error) (map[string]any, error) {
 	if err != nil {
 		return nil, err
 	}

@@ -248,7 +248,7 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 		count, err := r.client.QueryCount(ctx, options...)
 		return map[string]any{"count": number(count)}, err
 	case "explain":
-		return shapeOfPlan(r.client.Profile(ctx, options...))
+		return shapeOfPlan(r.client.Explain(ctx, options...))
 	case "txn":
 		return r.txn(step, options)
 	case "transact":
@@ -457,7 +457,7 @@ func (r *caseRun) operation(given map[string]any) kvstore.Operation {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		return kvstore.OpAddWith(key, by, options...)
+		return kvstore.OpAdd(key, by, options...)
 	}
 	r.t.Fatalf("unknown operation %v", given["op"])
 	return kvstore.Operation{}

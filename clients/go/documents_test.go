@@ -3,25 +3,20 @@ package kvstore
 import (
 	"context"
 	"fmt"
-	"io"
 	"iter"
-	"sync"
-	"sync/atomic"
 	"testing"
-	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// connectUpgraded starts servers at the current cluster version, and returns their client.
-func connectUpgraded(t *testing.T, servers ...*fake) *Client {
+// connectWithRing starts servers that respond to GetRing, which a lock needs, and returns their client.
+func connectWithRing(t *testing.T, servers ...*fake) *Client {
 	t.Helper()
 	for _, server := range servers {
 		server.onRing = func(context.Context) (*pb.GetRingResponse, error) {
-			return &pb.GetRingResponse{ClusterVersion: documentsVersion}, nil
+			return &pb.GetRingResponse{}, nil
 		}
 		server.start(t)
 	}
@@ -38,76 +33,9 @@ func firstErrorOf[T any](items iter.Seq2[T, error]) error {
 	return nil
 }
 
-func TestNewFieldsNeverReachAnOldCluster(t *testing.T) {
-	t.Parallel()
-	var version atomic.Uint32
-	version.Store(2)
-	server := answering("a")
-	server.onRing = func(context.Context) (*pb.GetRingResponse, error) {
-		return &pb.GetRingResponse{ClusterVersion: version.Load()}, nil
-	}
-	server.onSession = func(stream grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error {
-		_ = stream.SendHeader(nil)
-		if request, err := stream.Recv(); err != io.EOF {
-			t.Errorf("the session received %v, %v", request, err)
-		}
-		return nil
-	}
-	client, _ := connect(t, Config{WithoutRouting: true, Timeout: time.Minute}, server.start(t))
-	client.sleep = sleep
-	ctx, test := context.Background(), Field("/a").Exists()
-	session, err := client.Session(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer session.Close()
-	calls := []func() error{
-		func() error { return errorOf(client.Get(ctx, "a", WithPointer(""))) },
-		func() error { return errorOf(client.Persist(ctx, "a")) },
-		func() error { return errorOf(client.Patch(ctx, "a", JSONPatch())) },
-		func() error { return errorOf(client.Count(ctx)) },
-		func() error { return errorOf(client.Lock(ctx, "a")) },
-		func() error { return firstErrorOf(client.ListFolder(ctx, "/")) },
-	}
-	for _, option := range []Option{WithKeepTTL(), WithLease(0)} {
-		calls = append(calls,
-			func() error { return errorOf(client.Put(ctx, "a", 1, option)) },
-			func() error { return errorOf(session.Put(ctx, "a", 1, option).Wait(ctx)) },
-			func() error { return errorOf(client.Txn(ctx, Otherwise(OpPut("a", 1, option)))) })
-	}
-	for _, option := range []Option{WithFilter(test), WithFields("/a")} {
-		calls = append(calls,
-			func() error { return firstErrorOf(client.Range(ctx, option)) },
-			func() error { return firstErrorOf(client.Scan(ctx, option)) },
-			func() error { return firstErrorOf(client.Watch(ctx, option)) })
-	}
-	for _, option := range []Option{
-		When(Matches("a", test)), When(HasLease("a", 1)), Do(OpPersist("a")), Do(OpPatch("a", JSONPatch())),
-		Do(OpAddWith("a", 1, WithTTL(1))), Do(OpAddWith("a", 1, WithPointer(""))),
-	} {
-		calls = append(calls, func() error { return errorOf(client.Txn(ctx, option)) })
-	}
-	var group sync.WaitGroup
-	failures := make([]error, len(calls))
-	for i, call := range calls {
-		group.Go(func() { failures[i] = call() })
-	}
-	group.Wait()
-	for _, err := range failures {
-		mustBe(t, err, ErrUnsupported)
-	}
-	version.Store(documentsVersion)
-	server.rings.Store(0)
-	for range 2 {
-		if err := calls[0](); err != nil || server.rings.Load() != 1 {
-			t.Fatalf("after the upgrade: %v, %d checks", err, server.rings.Load())
-		}
-	}
-}
-
 func TestQueriesContinueAfterAnEmptyPage(t *testing.T) {
 	next := map[string]string{"": "1", "1": "2"}
-	client := connectUpgraded(t, &fake{
+	client := connectWithRing(t, &fake{
 		onCount: func(request *pb.CountRequest) *pb.CountResponse {
 			return &pb.CountResponse{Count: uint64(len(request.PageToken)), NextPageToken: next[request.PageToken]}
 		},
@@ -141,7 +69,7 @@ func TestNotFoundResolvesAnUnknownOutcome(t *testing.T) {
 		}
 		return nil, refusal(codes.NotFound, reasonLeaseNotFound)
 	}
-	mustBe(t, errorOf(connectUpgraded(t, server).Put(context.Background(), "a", 1, WithLease(1))), ErrLeaseNotFound)
+	mustBe(t, errorOf(connectWithRing(t, server).Put(context.Background(), "a", 1, WithLease(1))), ErrLeaseNotFound)
 }
 
 func TestKeepTTLFollowsEarlierWritesOfATransaction(t *testing.T) {

@@ -28,7 +28,7 @@ var (
 	ErrLeaseNotFound = errors.New("kvstore: lease not found")
 	// ErrPatchFailed means that a patch does not apply to the document. Nothing was written.
 	ErrPatchFailed = errors.New("kvstore: patch failed")
-	// ErrUnsupported means that the cluster or the node is too old for the call. The request was not applied.
+	// ErrUnsupported means that the node, or a proxy in front of it, does not implement the call. The request was not applied.
 	ErrUnsupported = errors.New("kvstore: unsupported")
 	// ErrOverloaded means that a server limit was reached. Nothing was written.
 	ErrOverloaded = errors.New("kvstore: overloaded")
@@ -97,7 +97,6 @@ type Error struct {
 
 	unknown     bool          // the write may have been applied
 	unsent      bool          // there was no connection, so nothing was sent
-	unsupported bool          // the cluster version is too low
 	undecodable bool          // the stored value does not fit the requested type
 	retryAfter  time.Duration // the minimum retry delay that the server requested
 	cause       error         // why the client gave up; see Unwrap
@@ -141,7 +140,7 @@ func (e *Error) Is(target error) bool {
 	case ErrPatchFailed:
 		return e.Reason == reasonPatchFailed
 	case ErrUnsupported:
-		return e.unsupported
+		return e.Code == codes.Unimplemented
 	case ErrOverloaded:
 		return e.Code == codes.ResourceExhausted && !e.unknown && !e.isOverQuota()
 	case ErrQuotaExceeded:

@@ -32,10 +32,10 @@ type fake struct {
 	onScan    func(*pb.ScanRequest, grpc.ServerStreamingServer[pb.ScanResponse]) error
 	onWatch   func(*pb.WatchRequest, grpc.ServerStreamingServer[pb.WatchResponse]) error
 	onSession func(grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error
-	onRing    func(context.Context) (*pb.GetRingResponse, error)     // nil: UNIMPLEMENTED, as an older server
+	onRing    func(context.Context) (*pb.GetRingResponse, error)     // nil: UNIMPLEMENTED
 	onRenew   func(context.Context) (*pb.RenewLeasesResponse, error) // nil: success
 	onCount   func(*pb.CountRequest) *pb.CountResponse
-	queries   pb.QueryServiceServer // nil: UNIMPLEMENTED, as an older server
+	queries   pb.QueryServiceServer // nil: UNIMPLEMENTED
 	history   pb.HistoryServiceServer
 	totals    pb.AggregationServiceServer
 

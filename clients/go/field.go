@@ -106,7 +106,7 @@ func WithFields(pointers ...string) Option {
 }
 
 // WithPointer selects the part of the document at this JSON Pointer. For Get, where a missing part is
-// [ErrFieldNotFound], and for OpAddWith.
+// [ErrFieldNotFound], and for OpAdd.
 func WithPointer(pointer string) Option {
 	return Option{"WithPointer", callGet | callOpAdd, func(o *options) error {
 		o.pointer = &pointer

@@ -9,7 +9,7 @@ func Descending(field string) string { return "-" + field }
 func NoCase(field string) string { return "nocase(" + field + ")" }
 
 // Time returns the index field that holds RFC 3339 strings as instants, for queries with [WithAsTime]. The field is a
-// JSON Pointer or a result of [Each]. It needs cluster version 6.
+// JSON Pointer or a result of [Each].
 func Time(field string) string { return "time(" + field + ")" }
 
 // Each returns the index field that holds each element of the array at a JSON Pointer, for [Field.Contains]. An index

@@ -152,7 +152,7 @@ func TestStreamingCallsLeaveAFrozenNode(t *testing.T) {
 			continue
 		}
 		run(name+" at the grant", func(c frozenCase) {
-			c.check(c.client.Count(c.ctx, kvstore.WithPrefix(c.key))) // Passes the version check.
+			c.check(c.client.TryLock(c.ctx, c.key+"/other")) // Fetches the default TTL.
 			c.relay.frozen.Store(true)
 		}, call)
 		run(name+" at the put", func(c frozenCase) { c.relay.trigger.Store(&c.key) }, call)

@@ -47,7 +47,7 @@ type KeyVersion struct {
 	// Entry is what the change stored, with the TTL that it had then. It is nil if the change removed the key.
 	Entry     *Entry
 	Operation HistoryOperation
-	// Time is the time of the change. From cluster version 7, all changes of a transaction have one time.
+	// Time is the time of the change. All changes of a transaction have one time.
 	Time time.Time
 	// User is the authenticated user. It is empty without authentication, and if no user made the change.
 	User    string
@@ -144,7 +144,7 @@ func (c *Client) GetVersion(ctx context.Context, key string, version uint64) (*K
 	return keyVersionOf(response.GetVersion()), nil
 }
 
-// PurgeHistory deletes the past versions of a key, and returns how many it deleted. From cluster version 7, a deleted key
+// PurgeHistory deletes the past versions of a key, and returns how many it deleted. A deleted key
 // loses its entire history. It needs the admin permission.
 func (c *Client) PurgeHistory(ctx context.Context, key string) (int, error) {
 	if err := checkText(reasonInvalidKey, "the key", key); err != nil {
@@ -156,7 +156,7 @@ func (c *Client) PurgeHistory(ctx context.Context, key string) (int, error) {
 }
 
 // PurgeHistoryPrefix is like PurgeHistory, for all keys under a prefix. The purge is not atomic, so repeat it after an
-// error. It needs cluster version 7, and an empty prefix needs [WithAll].
+// error. An empty prefix needs [WithAll].
 func (c *Client) PurgeHistoryPrefix(ctx context.Context, prefix string, given ...Option) (int, error) {
 	o, err := collect(callPurgeHistoryPrefix, given)
 	if err = cmp.Or(err, checkText(reasonInvalidKey, "the prefix", prefix)); err != nil {

@@ -29,7 +29,7 @@ type HistoryPolicy struct {
 	// Earliest is the earliest time that [Client.PlanRollback] accepts. It is zero until the policy is ready.
 	Earliest time.Time
 	// ConsistentSince is the earliest time that [Client.GetAt] and [Client.RangeAt] accept. It is zero until the policy is
-	// ready, and below cluster version 7.
+	// ready.
 	ConsistentSince time.Time
 	// GraceUntil is the time until which earlier, higher limits still apply. It is zero outside a grace period.
 	GraceUntil time.Time
@@ -59,7 +59,7 @@ func WithKeep(keep time.Duration) Option {
 }
 
 // WithGrace delays a lower limit, so that another call can raise it again without a loss. By default, and with 0, a lower
-// limit deletes versions at once. It needs cluster version 7. For EnableHistory and EnableHistoryPattern.
+// limit deletes versions at once. For EnableHistory and EnableHistoryPattern.
 func WithGrace(grace time.Duration) Option {
 	return Option{"WithGrace", policyChanges, func(o *options) error {
 		seconds, err := ttlSeconds(grace)
@@ -93,7 +93,7 @@ func (c *Client) EnableHistory(ctx context.Context, prefix string, given ...Opti
 }
 
 // EnableHistoryPattern is like EnableHistory, for the keys that start with a pattern. A segment "*" stands for any one
-// segment, as in "tenants/*/config/". It needs cluster version 7, and also accepts [WithDelimiter].
+// segment, as in "tenants/*/config/". It also accepts [WithDelimiter].
 func (c *Client) EnableHistoryPattern(ctx context.Context, pattern string, given ...Option) (*HistoryPolicy, error) {
 	o, err := collect(callEnableHistoryPattern, given)
 	if err = cmp.Or(err, checkPattern(pattern)); err != nil {

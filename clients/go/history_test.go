@@ -6,7 +6,6 @@ import (
 	"log"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -71,46 +70,14 @@ func (s quotaHistory) Rollback(_ context.Context, request *pb.RollbackRequest) (
 	return &pb.RollbackResponse{}, nil
 }
 
-func historyClient(t *testing.T, version uint32, history pb.HistoryServiceServer) *Client {
+func historyClient(t *testing.T, history pb.HistoryServiceServer) *Client {
 	server := answering("a")
 	server.history = history
-	return connectToVersion(t, version, server)
-}
-
-func TestCommentsNeverReachAnOldCluster(t *testing.T) {
-	t.Parallel()
-	client := historyClient(t, historyVersion-1, scriptedHistory{})
-	ctx := context.Background()
-	comment := WithComment("why")
-
-	// A successful check for a lower version must not count.
-	if _, err := client.Get(ctx, "a", WithPointer("")); err != nil {
-		t.Fatal(err)
-	}
-
-	calls := []func() error{
-		func() error { return errorOf(client.Put(ctx, "a", 1, comment)) },
-		func() error { return errorOf(client.Patch(ctx, "a", JSONPatch(), comment)) },
-		func() error { return errorOf(client.Delete(ctx, "a", comment)) },
-		func() error { return errorOf(client.DeleteRange(ctx, WithAll(), comment)) },
-		func() error { return errorOf(client.BatchPut(ctx, map[string]any{"a": 1}, comment)) },
-		func() error { return errorOf(client.Txn(ctx, Do(OpDelete("a")), comment)) },
-		func() error { return firstErrorOf(client.History(ctx, "a")) },
-	}
-	var group sync.WaitGroup
-	failures := make([]error, len(calls))
-	for i, call := range calls {
-		group.Go(func() { failures[i] = call() })
-	}
-	group.Wait()
-
-	for _, err := range failures {
-		mustBe(t, err, ErrUnsupported)
-	}
+	return connectWithRing(t, server)
 }
 
 func TestUnsafeHistoryArgumentsAreRejected(t *testing.T) {
-	client := historyClient(t, historyVersion, scriptedHistory{})
+	client := historyClient(t, scriptedHistory{})
 	ctx := context.Background()
 
 	mustBe(t, errorOf(client.Rollback(ctx, "a", 1)), ErrInvalidArgument)
@@ -126,7 +93,7 @@ func TestUnsafeHistoryArgumentsAreRejected(t *testing.T) {
 }
 
 func TestEnableHistoryWaitsForItsPolicy(t *testing.T) {
-	policy, err := historyClient(t, historyVersion, scriptedHistory{}).EnableHistory(context.Background(), "p/")
+	policy, err := historyClient(t, scriptedHistory{}).EnableHistory(context.Background(), "p/")
 	if err != nil || !policy.Ready || policy.Prefix != "p/" {
 		t.Fatalf("got %+v, %v", policy, err)
 	}
@@ -134,7 +101,7 @@ func TestEnableHistoryWaitsForItsPolicy(t *testing.T) {
 
 func TestApplyRollbackRetriesAPageAndReportsItsProgress(t *testing.T) {
 	sent := make(chan string, 3)
-	client := historyClient(t, historyVersion, scriptedHistory{requestIDs: sent})
+	client := historyClient(t, scriptedHistory{requestIDs: sent})
 	ctx := context.Background()
 
 	plan, err := client.PlanRollback(ctx, "", time.Now())
@@ -152,44 +119,19 @@ func TestApplyRollbackRetriesAPageAndReportsItsProgress(t *testing.T) {
 	}
 }
 
-func TestVersion6ReceivesNoNewerHistoryRequest(t *testing.T) {
-	t.Parallel()
-	client := historyClient(t, pastReadsVersion-1, scriptedHistory{})
-	ctx := context.Background()
-
-	calls := []func() error{
-		func() error { return errorOf(client.EnableHistoryPattern(ctx, "*/")) },
-		func() error { return errorOf(client.EnableHistory(ctx, "p/", WithGrace(time.Hour))) },
-		func() error { return errorOf(client.DisableHistoryPattern(ctx, "*/")) },
-		func() error { return errorOf(client.GetAt(ctx, "a", time.Now())) },
-		func() error { return firstErrorOf(client.RangeAt(ctx, "a", time.Now())) },
-		func() error { return errorOf(client.PurgeHistoryPrefix(ctx, "a")) },
-	}
-	failures := make(chan error, len(calls))
-	for _, call := range calls {
-		go func() { failures <- call() }()
-	}
-
-	for range calls {
-		if failure := mustBe(t, <-failures, ErrUnsupported); !strings.Contains(failure.Message, "cluster version 7") {
-			t.Fatal(failure)
-		}
-	}
-}
-
 func TestEnableHistoryPatternWaitsAndLogsTheWarning(t *testing.T) {
 	var logged strings.Builder
 	defer log.SetOutput(log.Writer())
 	log.SetOutput(&logged)
 
-	policy, err := historyClient(t, pastReadsVersion, scriptedHistory{}).EnableHistoryPattern(context.Background(), "p/")
+	policy, err := historyClient(t, scriptedHistory{}).EnableHistoryPattern(context.Background(), "p/")
 	if err != nil || !policy.Ready || !strings.Contains(logged.String(), "a probable mistake") {
 		t.Fatalf("got %+v, %v, and logged %q", policy, err, logged.String())
 	}
 }
 
 func TestPrefixPurgeAddsUpItsPages(t *testing.T) {
-	purged, err := historyClient(t, pastReadsVersion, scriptedHistory{}).PurgeHistoryPrefix(context.Background(), "", WithAll())
+	purged, err := historyClient(t, scriptedHistory{}).PurgeHistoryPrefix(context.Background(), "", WithAll())
 	if err != nil || purged != 5 {
 		t.Fatalf("got %d, %v", purged, err)
 	}
@@ -201,7 +143,7 @@ func TestApplyRollbackPassesOnTheTTLOfEachStep(t *testing.T) {
 		page.Steps = append(page.Steps, &pb.RollbackStep{Key: "a", ToVersion: new(uint64(1)), IfVersion: new(uint64(2)), Ttl: ttl})
 	}
 	server := quotaHistory{outcomes: "+", plan: page, requests: make(chan *pb.RollbackRequest, 1)}
-	client := historyClient(t, pastReadsVersion, server)
+	client := historyClient(t, server)
 
 	plan, err := client.PlanRollback(context.Background(), "", time.Now())
 	if err != nil || !plan.Approximate {
@@ -228,7 +170,7 @@ func TestApplyRollbackDefersPagesOverQuota(t *testing.T) {
 		{"-+-", "ab" + strings.Repeat("a", quotaRetries), 1, ErrQuotaExceeded},
 	} {
 		server := quotaHistory{outcomes: c.outcomes, requests: make(chan *pb.RollbackRequest, 100)}
-		client := historyClient(t, pastReadsVersion, server)
+		client := historyClient(t, server)
 		client.sleep = func(context.Context, time.Duration) {}
 
 		restored, err := client.ApplyRollback(context.Background(), plan)

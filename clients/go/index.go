@@ -15,7 +15,7 @@ type IndexDefinition struct {
 	Name string
 	// Prefix selects the keys that the index covers. If it is empty, the index covers all keys.
 	Prefix string
-	// Fields are one to four JSON Pointers or, with cluster version 5, results of [Descending], [NoCase] and [Each].
+	// Fields are one to four JSON Pointers or results of [Descending], [NoCase] and [Each].
 	Fields []string
 	// Segments, if not 0, partitions the index by this many leading key segments. The index then serves only ranges
 	// within one partition.
@@ -24,7 +24,8 @@ type IndexDefinition struct {
 	Delimiter string
 }
 
-// IndexInfo is a secondary index and the progress of its build.
+// IndexInfo is a secondary index with the progress of its build, its size and its use. Only [Client.ListIndexes] reports
+// SizeBytes, Reads and LastRead. Each is nil or the zero time if it is unknown, or if the user may not see it.
 type IndexInfo struct {
 	IndexDefinition
 	// Ready is true if every shard has reported that its build is complete.
@@ -34,14 +35,6 @@ type IndexInfo struct {
 	Shards, ShardsReady, ShardsUnavailable int
 	// DocumentsBackfilled is the number of existing documents that the build has indexed.
 	DocumentsBackfilled uint64
-}
-
-// IndexStats is a secondary index with its size and use. A statistic is nil or the zero time if it is unknown, or if
-// the user may not see it.
-type IndexStats struct {
-	_ struct{} // prevents unkeyed literals, so that fields can be added
-
-	IndexInfo
 	// Pattern is the argument of [WithPattern], or empty. Prefix is then the text before the first wildcard.
 	Pattern string
 	// SizeBytes is the estimated size of the index, for one replica of each shard.
@@ -59,7 +52,7 @@ func WithoutWait() Option {
 
 // WithPattern indexes the keys that start with this pattern, in which a segment "*" stands for any one segment, as in
 // "tenants/*/orders/". The index serves ranges within one matching prefix. It excludes the definition's Prefix and
-// Segments, and needs cluster version 6. For CreateIndex.
+// Segments. For CreateIndex.
 func WithPattern(pattern string) Option {
 	return Option{"WithPattern", callCreateIndex, func(o *options) error {
 		o.pattern = pattern
@@ -94,7 +87,7 @@ func (c *Client) CreateIndex(ctx context.Context, definition IndexDefinition, gi
 		Name: definition.Name, Prefix: definition.Prefix, Fields: definition.Fields,
 		Segments: definition.Segments, Delimiter: definition.Delimiter, Pattern: o.pattern,
 	}
-	response, err := invokeQueryService(ctx, c, write, request, stubs.CreateIndex)
+	response, err := invoke(ctx, c, write, request, stubs.CreateIndex)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +104,7 @@ func (c *Client) CreateIndex(ctx context.Context, definition IndexDefinition, gi
 
 // ListIndexes returns the indexes that the user can query, in name order.
 func (c *Client) ListIndexes(ctx context.Context) ([]*IndexInfo, error) {
-	response, err := invokeQueryService(ctx, c, read, &pb.ListIndexesRequest{}, stubs.ListIndexes)
+	response, err := invoke(ctx, c, read, &pb.ListIndexesRequest{}, stubs.ListIndexes)
 	if err != nil {
 		return nil, err
 	}
@@ -123,40 +116,31 @@ func (c *Client) ListIndexes(ctx context.Context) ([]*IndexInfo, error) {
 	return indexes, nil
 }
 
-// IndexStats is like ListIndexes, but also returns each index's pattern, size and use.
-func (c *Client) IndexStats(ctx context.Context) ([]*IndexStats, error) {
-	response, err := invokeQueryService(ctx, c, read, &pb.ListIndexesRequest{}, stubs.ListIndexes)
-	if err != nil {
-		return nil, err
-	}
-
-	stats := make([]*IndexStats, len(response.GetIndexes()))
-	for i, index := range response.GetIndexes() {
-		stats[i] = &IndexStats{IndexInfo: *indexInfoOf(index), Pattern: index.GetPattern(), SizeBytes: index.SizeBytes, Reads: index.Reads}
-		if index.LastReadMs != nil {
-			stats[i].LastRead = time.UnixMilli(int64(index.GetLastReadMs()))
-		}
-	}
-	return stats, nil
-}
-
 // DropIndex drops an index or cancels its build, and reports whether the index existed. It needs the admin permission.
 func (c *Client) DropIndex(ctx context.Context, name string) (bool, error) {
 	if err := checkText(reasonInvalidRequest, "the index name", name); err != nil {
 		return false, err
 	}
 
-	response, err := invokeQueryService(ctx, c, write, &pb.DropIndexRequest{Name: name}, stubs.DropIndex)
+	response, err := invoke(ctx, c, write, &pb.DropIndexRequest{Name: name}, stubs.DropIndex)
 	return response.GetDropped(), err
 }
 
 func indexInfoOf(index *pb.Index) *IndexInfo {
-	return &IndexInfo{
+	info := &IndexInfo{
 		IndexDefinition: IndexDefinition{
 			Name: index.GetName(), Prefix: index.GetPrefix(), Fields: index.GetFields(),
 			Segments: index.GetSegments(), Delimiter: index.GetDelimiter(),
 		},
 		Ready: index.GetReady(), Shards: int(index.GetShards()), ShardsReady: int(index.GetShardsReady()),
 		ShardsUnavailable: int(index.GetShardsUnavailable()), DocumentsBackfilled: index.GetDocumentsBackfilled(),
+		Pattern: index.GetPattern(),
 	}
+	if index != nil {
+		info.SizeBytes, info.Reads = index.SizeBytes, index.Reads
+		if index.LastReadMs != nil {
+			info.LastRead = time.UnixMilli(int64(*index.LastReadMs))
+		}
+	}
+	return info
 }

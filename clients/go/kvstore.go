@@ -86,8 +86,7 @@ type Client struct {
 	life      context.Context // ends when the client is closed
 	end       context.CancelFunc
 
-	clusterVersion    atomic.Uint32 // from the last successful version check, or 0
-	advertisedLockTTL atomic.Int64  // a time.Duration; 0 if the last GetRing response had none
+	advertisedLockTTL atomic.Int64 // a time.Duration; 0 until the first GetRing response
 
 	// Replaced by tests.
 	random func(bound time.Duration) time.Duration // uniform in [0, bound]

@@ -37,13 +37,7 @@ type LeaseHandle struct {
 // NewLease grants a lease and renews it until the handle is closed or the lease is lost. The ttl is rounded up to
 // whole seconds. ctx limits only the grant, but its values, such as credentials, also apply to the handle's calls.
 func (c *Client) NewLease(ctx context.Context, ttl time.Duration) (*LeaseHandle, error) {
-	ctx, cancel := deadline(ctx, c.timeout)
-	defer cancel()
 	request, err := grantLease(ttl, nil)
-	if err == nil {
-		// Check first, so that the wait does not count against the TTL.
-		err = c.checkVersion(ctx, request)
-	}
 	sent := time.Now()
 	id, err := grantLeaseMethod.call(ctx, c, request, err)
 	if err != nil {

@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-
-	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
 const (
@@ -160,10 +158,10 @@ func (a *acquisition) restartsAfter(err error) bool {
 		}
 	}
 
-	// A cluster that has passed the version check may be in an election, which the default TTL outlasts.
+	// A cluster that has responded to GetRing may be in an election, which the default TTL outlasts.
 	var failure *Error
 	reachable := timedOut || errors.As(err, &failure) && failure.Reason != ""
-	return reachable && a.client.clusterVersion.Load() >= documentsVersion && time.Since(a.begun) < a.client.defaultLockTTL()
+	return reachable && a.client.knowsLockTTL() && time.Since(a.begun) < a.client.defaultLockTTL()
 }
 
 func isTransient(err error) bool {
@@ -205,8 +203,7 @@ func (a *acquisition) grant(ctx context.Context) (*LeaseHandle, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.client.timeout)
 	defer cancel()
 
-	// The version check also fetches the default TTL.
-	if err := a.client.checkVersion(ctx, &pb.GrantLeaseRequest{}); err != nil {
+	if err := a.client.learnLockTTL(ctx); err != nil {
 		return nil, err
 	}
 	return a.client.NewLease(ctx, cmp.Or(a.ttl, a.client.defaultLockTTL()))

@@ -26,7 +26,7 @@ func newLease(t *testing.T, ttl time.Duration, servers ...*fake) *LeaseHandle {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	lease, err := connectUpgraded(t, servers...).NewLease(ctx, ttl)
+	lease, err := connectWithRing(t, servers...).NewLease(ctx, ttl)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func lockHistory() *fake {
 
 func TestWaiterPutsOnlyWhenTheKeyIsMissing(t *testing.T) {
 	server := lockHistory()
-	lock, err := connectUpgraded(t, server).Lock(context.Background(), "a")
+	lock, err := connectWithRing(t, server).Lock(context.Background(), "a")
 	// The first put, the watch, and three more puts.
 	if err != nil || lock.Token() != 7 || server.calls.Load() != 5 {
 		t.Fatal(lock, err, server.calls.Load())
@@ -109,7 +109,7 @@ func TestWaiterPutsOnlyWhenTheKeyIsMissing(t *testing.T) {
 
 func TestObserveSkipsRepeatedStates(t *testing.T) {
 	var tokens []uint64
-	for leader, err := range connectUpgraded(t, lockHistory()).Election("a").Observe(context.Background()) {
+	for leader, err := range connectWithRing(t, lockHistory()).Election("a").Observe(context.Background()) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -133,7 +133,7 @@ func TestFailedAcquisitionRevokesItsLease(t *testing.T) {
 		cancel()
 		return nil
 	}
-	client := connectUpgraded(t, server)
+	client := connectWithRing(t, server)
 	if lock, err := client.TryLock(ctx, "a"); lock != nil || err != nil {
 		t.Fatal(lock, err)
 	}
@@ -155,7 +155,7 @@ func TestWaiterRestartsWithANewLease(t *testing.T) {
 			3: refusal(codes.Aborted, reasonVersionMismatch), // The lease is then lost during the watch.
 		}[request.GetLease()]
 	}
-	lock, err := connectUpgraded(t, server).Lock(context.Background(), "a", WithTTL(time.Second))
+	lock, err := connectWithRing(t, server).Lock(context.Background(), "a", WithTTL(time.Second))
 	if err != nil || lock.Token() < 4 {
 		t.Fatal(lock, err)
 	}
@@ -166,7 +166,7 @@ func advertising(t *testing.T, header string, options ...grpc.ServerOption) *Cli
 	server := lockHistory()
 	server.options = options
 	server.onRing = func(ctx context.Context) (*pb.GetRingResponse, error) {
-		return &pb.GetRingResponse{ClusterVersion: documentsVersion}, grpc.SetHeader(ctx, metadata.Pairs("kvstore-lock-ttl", header))
+		return &pb.GetRingResponse{}, grpc.SetHeader(ctx, metadata.Pairs("kvstore-lock-ttl", header))
 	}
 	client, _ := connect(t, Config{WithoutRouting: true}, server.start(t))
 	return client
@@ -221,7 +221,7 @@ func TestWaiterWarnsOnceAboutAKeyWithoutALease(t *testing.T) {
 		log.SetOutput(&logged)
 		server := heldLock(lockEvent(put, 5, lease), lockEvent(put, 6, lease), lockEvent(put, 7, 1))
 
-		_, err := connectUpgraded(t, server).Lock(context.Background(), "a")
+		_, err := connectWithRing(t, server).Lock(context.Background(), "a")
 		if err != nil || strings.Count(logged.String(), "has no lease") != warnings {
 			t.Fatal(lease, err, logged.String())
 		}
@@ -240,7 +240,7 @@ func TestWaiterRevokesItsAbandonedLease(t *testing.T) {
 		},
 	))
 
-	if _, err := connectUpgraded(t, server).Lock(context.Background(), "a"); err != nil || server.revoked.Load() != 1 {
+	if _, err := connectWithRing(t, server).Lock(context.Background(), "a"); err != nil || server.revoked.Load() != 1 {
 		t.Fatal(err, server.revoked.Load())
 	}
 }

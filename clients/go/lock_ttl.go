@@ -1,7 +1,6 @@
 package kvstore
 
 import (
-	"cmp"
 	"context"
 	"strconv"
 	"strings"
@@ -20,6 +19,29 @@ const (
 	lockTTLMax    = time.Hour
 )
 
+// learnLockTTL fetches the default lock TTL, unless a GetRing response has already provided it. It has the retries of a
+// read, and also fails over from a frozen node.
+func (c *Client) learnLockTTL(ctx context.Context) error {
+	if c.knowsLockTTL() {
+		return nil
+	}
+
+	stalls := c.stallDetector(c.timeoutOf(ctx))
+	_, err := invoke(ctx, c, read, &pb.GetRingRequest{}, func(
+		service stubs, ctx context.Context, _ *pb.GetRingRequest, options ...grpc.CallOption,
+	) (ring *pb.GetRingResponse, err error) {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+
+		err = stalls.await(cancel, func() (err error) {
+			ring, err = c.getRing(ctx, service, options...)
+			return err
+		})
+		return ring, err
+	})
+	return err
+}
+
 // getRing makes one GetRing attempt, and records the lock TTL that the node advertises.
 func (c *Client) getRing(ctx context.Context, service pb.KvServiceClient, options ...grpc.CallOption) (*pb.GetRingResponse, error) {
 	var header metadata.MD
@@ -31,13 +53,15 @@ func (c *Client) getRing(ctx context.Context, service pb.KvServiceClient, option
 	seconds, err := strconv.ParseUint(strings.Join(header.Get(lockTTLHeader), ","), 10, 32)
 	ttl := durationOf(uint32(seconds))
 	if err != nil || ttl < lockTTLMin || ttl > lockTTLMax {
-		ttl = 0
+		ttl = lockTTLMin
 	}
 	c.advertisedLockTTL.Store(int64(ttl))
 	return ring, nil
 }
 
-// defaultLockTTL returns the TTL of a lock without WithTTL. It is known after the cluster version check.
+func (c *Client) knowsLockTTL() bool { return c.defaultLockTTL() != 0 }
+
+// defaultLockTTL returns the TTL of a lock without WithTTL. It is known after learnLockTTL.
 func (c *Client) defaultLockTTL() time.Duration {
-	return cmp.Or(time.Duration(c.advertisedLockTTL.Load()), lockTTLMin)
+	return time.Duration(c.advertisedLockTTL.Load())
 }

@@ -31,9 +31,6 @@ func (m *method[Q, A, R]) call(ctx context.Context, c *Client, request Q, err er
 // start sends an operation in a session. A non-nil err, from building the request, fails the operation
 // instead.
 func (m *method[Q, A, R]) start(ctx context.Context, s *Session, request Q, err error) *Pending[R] {
-	if err == nil {
-		err = s.client.checkVersion(ctx, request)
-	}
 	return &Pending[R]{s.start(ctx, m.kind, m.wrap(request), err), s.timeout, func(answer *pb.SessionResponse, err error) (R, error) {
 		return m.result(m.unwrap(answer), err)
 	}}

@@ -74,10 +74,10 @@ var callNames = map[calls]string{
 	callPut: "Put", callGet: "Get", callDelete: "Delete", callBatchPut: "BatchPut", callBatchGet: "BatchGet",
 	callRange: "Range", callScan: "Scan", callSession: "Session", callTxn: "Txn", callOpPut: "OpPut",
 	callWatch: "Watch", callDeleteRange: "DeleteRange", callTouch: "Touch or Persist", callPatch: "Patch",
-	callOpPatch: "OpPatch", callOpAdd: "OpAddWith", callCount: "Count", callListFolder: "ListFolder",
+	callOpPatch: "OpPatch", callOpAdd: "OpAdd", callCount: "Count", callListFolder: "ListFolder",
 	callGrantLease: "GrantLease", callGetLease: "GetLease", callListLeases: "ListLeases", callLock: "Lock",
 	callCampaign: "Campaign", callCache: "Cache", callQuery: "Query", callQueryPage: "QueryPage",
-	callQueryCount: "QueryCount", callExplain: "Explain or Profile", callCreateIndex: "CreateIndex",
+	callQueryCount: "QueryCount", callExplain: "Explain", callCreateIndex: "CreateIndex",
 	callEnableHistory: "EnableHistory", callHistory: "History or HistoryPrefix", callRollback: "Rollback",
 	callApplyRollback: "ApplyRollback", callAggregate: "Aggregate", callEnableHistoryPattern: "EnableHistoryPattern",
 	callRangeAt: "RangeAt", callPurgeHistoryPrefix: "PurgeHistoryPrefix",
@@ -144,7 +144,7 @@ type options struct {
 }
 
 // WithTTL makes the written keys expire after ttl, which must be positive and is rounded up to whole seconds.
-// For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText, OpPutRaw, OpAddWith and Rollback. For Lock,
+// For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText, OpPutRaw, OpAdd and Rollback. For Lock,
 // TryLock and Campaign, it sets the TTL of the lock's lease.
 func WithTTL(ttl time.Duration) Option {
 	return Option{"WithTTL", callPut | callBatchPut | callOpPut | callOpAdd | callLock | callCampaign | callRollback, func(o *options) error {

@@ -10,7 +10,7 @@ import (
 )
 
 // GetAt reads a key as it was at a past time. It returns nil and no error if the key did not exist. The entry's TTL is the
-// full lifetime that the key had then, and not the time that was left. It needs a history policy and cluster version 7.
+// full lifetime that the key had then, and not the time that was left. It needs a history policy.
 func (c *Client) GetAt(ctx context.Context, key string, at time.Time) (*Entry, error) {
 	if err := cmp.Or(checkText(reasonInvalidKey, "the key", key), checkTime(at)); err != nil {
 		return nil, err

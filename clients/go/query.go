@@ -7,18 +7,7 @@ import (
 	"math"
 	"reflect"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
-)
-
-const (
-	// The first QueryResponse.query_version of nodes that apply WithSort, WithIgnoreCase and WithIndex.
-	queryVersionWithOptions = 2
-	// The first version of nodes that apply WithAsTime.
-	queryVersionWithTimes = 3
 )
 
 // MembershipTest is a test for membership in an array, for [WithMembership]. A missing part and a raw value fail it.
@@ -40,8 +29,7 @@ func (f Field) OneOf(values any) MembershipTest {
 	return f.membership(&pb.MembershipTest{Test: &pb.MembershipTest_OneOf{OneOf: text}}, err)
 }
 
-// ContainsAny holds if the part is an array that shares an element with values, which are as in [Field.OneOf]. It
-// needs cluster version 6.
+// ContainsAny holds if the part is an array that shares an element with values, which are as in [Field.OneOf].
 func (f Field) ContainsAny(values any) MembershipTest {
 	text, err := arrayOperand(values)
 	return f.membership(&pb.MembershipTest{Test: &pb.MembershipTest_ContainsAny{ContainsAny: text}}, err)
@@ -86,7 +74,7 @@ func WithOrderBy(pointer string) Option {
 }
 
 // WithSort is like [WithOrderBy], which it excludes, but orders by up to four fields. Each is a JSON Pointer or a result
-// of [Descending]. Ties are in key order, in the direction of the last field. It needs cluster version 5.
+// of [Descending]. Ties are in key order, in the direction of the last field.
 func WithSort(fields ...string) Option {
 	return Option{"WithSort", queries | callQueryCount, func(o *options) error {
 		o.sort = fields
@@ -95,7 +83,7 @@ func WithSort(fields ...string) Option {
 }
 
 // WithIgnoreCase makes the tests and the ordering compare the strings at these JSON Pointers case-folded. It may be
-// repeated, and needs cluster version 5. For Query, QueryPage, QueryCount, Explain and Aggregate.
+// repeated. For Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithIgnoreCase(pointers ...string) Option {
 	return Option{"WithIgnoreCase", queries | callQueryCount | callAggregate, func(o *options) error {
 		o.ignoreCase = append(o.ignoreCase, pointers...)
@@ -104,7 +92,7 @@ func WithIgnoreCase(pointers ...string) Option {
 }
 
 // WithAsTime compares the RFC 3339 strings at these JSON Pointers as instants. An operand is such a string or a
-// time.Time. It may be repeated, and needs cluster version 6. For Query, QueryPage, QueryCount, Explain and Aggregate.
+// time.Time. It may be repeated. For Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithAsTime(pointers ...string) Option {
 	return Option{"WithAsTime", queries | callQueryCount | callAggregate, func(o *options) error {
 		o.asTime = append(o.asTime, pointers...)
@@ -112,8 +100,8 @@ func WithAsTime(pointers ...string) Option {
 	}}
 }
 
-// WithIndex uses this index instead of the planner's choice. The call fails if the index cannot serve the query. It
-// needs cluster version 5. For Query, QueryPage, QueryCount, Explain and Aggregate.
+// WithIndex uses this index instead of the planner's choice. The call fails if the index cannot serve the query.
+// For Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithIndex(name string) Option {
 	return Option{"WithIndex", queries | callQueryCount | callAggregate, func(o *options) error {
 		o.index = name
@@ -152,13 +140,6 @@ type QueryPlan struct {
 	RowsExamined int
 	// RowsReturned is the number of entries in the page.
 	RowsReturned int
-}
-
-// QueryProfile is a query's plan with the work that the first page took besides reading documents.
-type QueryProfile struct {
-	_ struct{} // prevents unkeyed literals, so that fields can be added
-
-	QueryPlan
 	// EntriesExamined is the number of index entries that were read, including the planner's probes.
 	EntriesExamined int
 	// RowsSkipped is the number of deleted, expired or overwritten rows that were skipped.
@@ -167,7 +148,7 @@ type QueryProfile struct {
 	Advice string
 }
 
-// Query is like Range, but can also order by fields and test membership. It needs cluster version 4.
+// Query is like Range, but can also order by fields and test membership.
 // Options: those of Range, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase], [WithAsTime] and [WithIndex].
 func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
@@ -180,7 +161,7 @@ func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 		request := queryRequest(o)
 		yieldPages(ctx, c, o, yield, func(limit *uint32, token string) ([]*Entry, string, error) {
 			request.Limit, request.PageToken = limit, token
-			page, err := c.fetchQueryPage(ctx, request)
+			page, err := invoke(ctx, c, read, request, stubs.Query)
 			return entriesOf(page.GetItems()), page.GetNextPageToken(), err
 		})
 	}
@@ -203,7 +184,7 @@ func (c *Client) QueryPage(ctx context.Context, given ...Option) (*Page, error) 
 		request.Limit = &limit
 	}
 
-	page, err := c.fetchQueryPage(ctx, request)
+	page, err := invoke(ctx, c, read, request, stubs.Query)
 	if err != nil {
 		return nil, err
 	}
@@ -212,16 +193,6 @@ func (c *Client) QueryPage(ctx context.Context, given ...Option) (*Page, error) 
 
 // Explain reads the first page of a query, and returns how the page was read. Options: those of Query.
 func (c *Client) Explain(ctx context.Context, given ...Option) (*QueryPlan, error) {
-	profile, err := c.Profile(ctx, given...)
-	if err != nil {
-		return nil, err
-	}
-	return &profile.QueryPlan, nil
-}
-
-// Profile is like Explain, but also counts index entries and skipped rows, and advises an index.
-// Options: those of Explain.
-func (c *Client) Profile(ctx context.Context, given ...Option) (*QueryProfile, error) {
 	o, err := rangeOptions(callExplain, given)
 	if err != nil {
 		return nil, err
@@ -229,17 +200,15 @@ func (c *Client) Profile(ctx context.Context, given ...Option) (*QueryProfile, e
 
 	request := queryRequest(o)
 	request.Limit, request.Explain = pageLimit(o.limit, o.pageSize), true
-	page, err := c.fetchQueryPage(ctx, request)
+	page, err := invoke(ctx, c, read, request, stubs.Query)
 	if err != nil {
 		return nil, err
 	}
 
 	plan := page.GetPlan()
-	return &QueryProfile{
-		QueryPlan: QueryPlan{
-			Indexes: plan.GetIndexes(), ShardsRead: int(plan.GetShardsRead()), ShardsScanned: int(plan.GetShardsScanned()),
-			ScanReason: plan.GetScanReason(), RowsExamined: int(plan.GetRowsExamined()), RowsReturned: len(page.GetItems()),
-		},
+	return &QueryPlan{
+		Indexes: plan.GetIndexes(), ShardsRead: int(plan.GetShardsRead()), ShardsScanned: int(plan.GetShardsScanned()),
+		ScanReason: plan.GetScanReason(), RowsExamined: int(plan.GetRowsExamined()), RowsReturned: len(page.GetItems()),
 		EntriesExamined: int(plan.GetEntriesExamined()), RowsSkipped: int(plan.GetRowsSkipped()), Advice: plan.GetAdvice(),
 	}, nil
 }
@@ -255,7 +224,7 @@ func (c *Client) QueryCount(ctx context.Context, given ...Option) (int, error) {
 	request := queryRequest(o)
 	request.CountOnly = true
 	for total := 0; ; {
-		page, err := c.fetchQueryPage(ctx, request)
+		page, err := invoke(ctx, c, read, request, stubs.Query)
 		if err != nil {
 			return 0, err
 		}
@@ -276,41 +245,4 @@ func queryRequest(o options) *pb.QueryRequest {
 		request.Prefix = *o.prefix
 	}
 	return request
-}
-
-// fetchQueryPage reads one page, and rejects it if the node ignored an option. Every page is checked, because each may
-// come from a different node.
-func (c *Client) fetchQueryPage(ctx context.Context, request *pb.QueryRequest) (*pb.QueryResponse, error) {
-	page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
-	if err != nil {
-		return nil, err
-	}
-
-	hasOptions := len(request.Sort) > 0 || len(request.IgnoreCase) > 0 || request.Index != ""
-	if hasOptions && page.GetQueryVersion() < queryVersionWithOptions {
-		return nil, outdatedNode("WithSort, WithIgnoreCase and WithIndex need cluster version 5, but a node runs release 0.4.0")
-	}
-	if len(request.AsTime) > 0 && page.GetQueryVersion() < queryVersionWithTimes {
-		return nil, outdatedNode("WithAsTime needs cluster version 6, but a node runs release 0.5.0 or earlier")
-	}
-	return page, nil
-}
-
-// invokeQueryService is invoke for the methods of QueryService. It needs no check for version 4, because a node that
-// lacks the service rejects them.
-func invokeQueryService[Q, A any](
-	ctx context.Context, c *Client, kind kind, request Q, method func(stubs, context.Context, Q, ...grpc.CallOption) (A, error),
-) (A, error) {
-	response, err := invoke(ctx, c, kind, request, method)
-	if status.Code(err) == codes.Unimplemented {
-		return response, outdatedNode("the node does not implement queries and indexes, which need cluster version 4")
-	}
-	return response, err
-}
-
-func outdatedNode(problem string) *Error {
-	return &Error{
-		Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true,
-		Message: problem + "; upgrade all nodes and run `kvstore cluster upgrade`",
-	}
 }

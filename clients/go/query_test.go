@@ -115,7 +115,7 @@ func TestQueryPageAndQueryCountPassTokens(t *testing.T) {
 	}
 }
 
-func TestQueryServiceIsUnsupportedOnAnOldNode(t *testing.T) {
+func TestUnimplementedMethodIsUnsupported(t *testing.T) {
 	client, _ := connect(t, Config{}, (&fake{}).start(t))
 	ctx := context.Background()
 
@@ -137,45 +137,18 @@ func TestQueryServiceIsUnsupportedOnAnOldNode(t *testing.T) {
 	}
 }
 
-func TestPageOfANodeThatIgnoresAnOptionIsRejected(t *testing.T) {
-	ctx := context.Background()
-	for _, option := range []Option{WithSort("-/a"), WithIgnoreCase("/a"), WithIndex("i")} {
-		client := (&scriptedQueries{pages: []*pb.QueryResponse{
-			{Items: []*pb.Item{{Key: "a"}}, NextPageToken: "1", QueryVersion: 2}, {Items: []*pb.Item{{Key: "b"}}},
-		}}).connect(t)
-
-		var outcomes []error
-		for _, err := range client.Query(ctx, option) {
-			outcomes = append(outcomes, err)
-		}
-		if len(outcomes) != 2 || outcomes[0] != nil {
-			t.Fatalf("%s: got %v", option.name, outcomes)
-		}
-
-		failures := map[string]error{"Query": outcomes[1]}
-		_, failures["QueryPage"] = client.QueryPage(ctx, option)
-		_, failures["QueryCount"] = client.QueryCount(ctx, option)
-		_, failures["Explain"] = client.Explain(ctx, option)
-		for name, err := range failures {
-			if !errors.Is(err, ErrUnsupported) {
-				t.Errorf("%s in %s: got %v", option.name, name, err)
-			}
-		}
-	}
-}
-
 func TestStatisticsDistinguishZeroFromUnknown(t *testing.T) {
 	client := (&scriptedQueries{
 		pages:    []*pb.QueryResponse{{Plan: &pb.QueryPlan{RowsExamined: 1, EntriesExamined: 2, RowsSkipped: 3}}},
 		listings: [][]*pb.Index{{{Reads: new(uint64)}}},
 	}).connect(t)
 
-	profile, err := client.Profile(context.Background())
-	if err != nil || profile.RowsExamined != 1 || profile.EntriesExamined != 2 || profile.RowsSkipped != 3 {
-		t.Fatalf("got %+v, %v", profile, err)
+	plan, err := client.Explain(context.Background())
+	if err != nil || plan.RowsExamined != 1 || plan.EntriesExamined != 2 || plan.RowsSkipped != 3 {
+		t.Fatalf("got %+v, %v", plan, err)
 	}
 
-	stats, err := client.IndexStats(context.Background())
+	stats, err := client.ListIndexes(context.Background())
 	if err != nil || stats[0].SizeBytes != nil || *stats[0].Reads != 0 || !stats[0].LastRead.IsZero() {
 		t.Fatalf("got %+v, %v", stats, err)
 	}

@@ -35,9 +35,6 @@ func invoke[Q, A any](
 	defer cancel()
 	until, _ := ctx.Deadline()
 	var answer A
-	if err := c.checkVersion(ctx, request); err != nil {
-		return answer, err
-	}
 	policy := policyOf(request)
 	if c.router != nil && policy == toLeaderUnlessBusy {
 		c.router.writes.Add(1)

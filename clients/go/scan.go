@@ -35,10 +35,6 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 			Fields: o.fields,
 		}}
 		defer func() { scan.watchdog.cancel() }()
-		if err := c.checkVersion(ctx, scan.request); err != nil {
-			yield(nil, err)
-			return
-		}
 		for {
 			message, err := scan.next(watched)
 			// The node may be frozen or only slow, so each other endpoint also gets the whole timeout.

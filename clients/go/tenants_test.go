@@ -26,16 +26,6 @@ func (scriptedTotals) Aggregate(_ context.Context, request *pb.AggregateRequest)
 	return &pb.AggregateResponse{Groups: []*pb.AggregateGroup{{Count: 7}}}, nil
 }
 
-func connectToVersion(t *testing.T, version uint32, server *fake) *Client {
-	server.onRing = func(context.Context) (*pb.GetRingResponse, error) {
-		return &pb.GetRingResponse{ClusterVersion: version}, nil
-	}
-
-	client, _ := connect(t, Config{WithoutRouting: true, Timeout: time.Minute}, server.start(t))
-	client.sleep = sleep
-	return client
-}
-
 func overQuota(tenant string) error {
 	return withTenant(codes.ResourceExhausted, reasonQuota, tenant)
 }
@@ -73,38 +63,21 @@ func TestPartialWriteOverQuotaIsFinal(t *testing.T) {
 	mustBe(t, errorOf(client.Put(context.Background(), "a", 1)), ErrOutcomeUnknown)
 }
 
-func TestVersion6QueriesNeverReachAnOldCluster(t *testing.T) {
-	t.Parallel()
-	ctx := context.Background()
-	queries := &scriptedQueries{pages: []*pb.QueryResponse{{QueryVersion: queryVersionWithTimes}}}
-	client := connectToVersion(t, multiTenancyVersion-1, &fake{queries: queries, totals: scriptedTotals{}})
-
-	failures := make(chan error, 4)
-	go func() { failures <- errorOf(client.QueryCount(ctx, WithAsTime("/a"))) }()
-	go func() { failures <- errorOf(client.QueryCount(ctx, WithMembership(Field("/a").ContainsAny([]int{1})))) }()
-	go func() {
-		failures <- errorOf(client.CreateIndex(ctx, IndexDefinition{}, WithPattern("*/"), WithoutWait()))
-	}()
-	go func() { failures <- errorOf(client.Aggregate(ctx, nil)) }()
-
-	for range cap(failures) {
-		mustBe(t, <-failures, ErrUnsupported)
-	}
-}
-
-func TestTimeQueryEncodesItsOperandAndChecksEveryPage(t *testing.T) {
-	queries := &scriptedQueries{pages: []*pb.QueryResponse{{QueryVersion: 3, NextPageToken: "more"}, {QueryVersion: 2}}}
-	client := connectToVersion(t, multiTenancyVersion, &fake{queries: queries})
+func TestTimeQueryEncodesItsOperand(t *testing.T) {
+	queries := &scriptedQueries{pages: []*pb.QueryResponse{{NextPageToken: "more"}, {}}}
+	client := connectWithRing(t, &fake{queries: queries})
 	before := Field("/a").Less(time.Date(2026, 3, 1, 9, 0, 0, 0, time.FixedZone("", 3600)))
 
-	mustBe(t, errorOf(client.QueryCount(context.Background(), WithFilter(before), WithAsTime("/a"))), ErrUnsupported)
+	if _, err := client.QueryCount(context.Background(), WithFilter(before), WithAsTime("/a")); err != nil {
+		t.Fatal(err)
+	}
 	if sent := queries.received(); len(sent) != 2 || sent[1].Filter[0].GetLess() != `"2026-03-01T09:00:00+01:00"` {
 		t.Fatalf("sent %v", sent)
 	}
 }
 
 func TestAggregateFollowsTokensAndRejectsAnOrder(t *testing.T) {
-	client := connectToVersion(t, multiTenancyVersion, &fake{totals: scriptedTotals{}})
+	client := connectWithRing(t, &fake{totals: scriptedTotals{}})
 
 	groups, err := client.Aggregate(context.Background(), nil)
 	if err != nil || len(groups) != 1 || groups[0].Count != 7 {

@@ -14,7 +14,7 @@ type Condition struct {
 }
 
 // Operation is a transaction operation. See [OpPut], [OpPutText], [OpPutRaw], [OpGet], [OpDelete],
-// [OpAdd], [OpAddWith], [OpPatch], [OpTouch] and [OpPersist].
+// [OpAdd], [OpPatch], [OpTouch] and [OpPersist].
 type Operation struct {
 	message *pb.Operation
 	err     error // why it cannot be sent
@@ -123,13 +123,9 @@ func OpDelete(key string) Operation {
 }
 
 // OpAdd adds to a 64-bit integer. A missing key counts as 0, and an existing key keeps its TTL.
-func OpAdd(key string, by int64) Operation {
-	return OpAddWith(key, by)
-}
-
-// OpAddWith is like OpAdd, with options. [WithTTL] applies only if the operation creates the key. [WithPointer] adds to
-// an integer within a document, where a missing key counts as {} and a missing member as 0.
-func OpAddWith(key string, by int64, options ...Option) Operation {
+// [WithTTL] applies only if the operation creates the key. [WithPointer] adds to an integer within a document, where a
+// missing key counts as {} and a missing member as 0.
+func OpAdd(key string, by int64, options ...Option) Operation {
 	o, err := single(callOpAdd, key, options)
 	add := &pb.AddOperation{Key: key, By: by, Pointer: o.pointer, Ttl: o.ttl}
 	return Operation{&pb.Operation{Kind: &pb.Operation_Add{Add: add}}, err}

@@ -14,7 +14,7 @@ import (
 const (
 	// A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds.
 	watchSilence = 10 * time.Second
-	// The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds.
+	// The limit doubles after each timeout, up to this maximum.
 	watchSilenceMax = 90 * time.Second
 	// Longer than all retries of a call, so that the retry count limits the start of a watch. A real deadline
 	// could expire while a node reads a large initial state.
@@ -89,9 +89,6 @@ func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, 
 func (c *Client) changes(ctx context.Context, timeout time.Duration, given []Option) iter.Seq2[*Change, error] {
 	return func(yield func(*Change, error) bool) {
 		watching, err := c.watching(given)
-		if err == nil {
-			err = c.checkVersion(ctx, watching.request)
-		}
 		if err != nil {
 			yield(nil, err)
 			return
@@ -132,8 +129,7 @@ type watching struct {
 
 	// The current silence limit. It doubles after each timeout until a token arrives, so that a large message
 	// can still pass a slow link.
-	silence    time.Duration
-	heartbeats bool // the stream has sent a heartbeat
+	silence time.Duration
 
 	stream grpc.ServerStreamingClient[pb.WatchResponse] // nil: to be opened
 	end    context.CancelFunc                           // cancels the stream
@@ -203,7 +199,7 @@ func (w *watching) receive(ctx context.Context) (*pb.WatchResponse, error) {
 // open opens a stream on the current endpoint, and reads its first message.
 func (w *watching) open(ctx context.Context) (message *pb.WatchResponse, err error) {
 	ctx, w.end = context.WithCancel(ctx)
-	w.at, w.sent, w.fresh, w.heartbeats = w.client.endpoint(), &sent{}, true, false
+	w.at, w.sent, w.fresh = w.client.endpoint(), &sent{}, true
 	w.timer = time.AfterFunc(w.silence, w.end)
 	defer w.stopTimer()
 
@@ -227,10 +223,7 @@ func (w *watching) stopTimer() {
 func (w *watching) received(message *pb.WatchResponse) (changes []*Change) {
 	switch {
 	case message.GetToken() == "" && len(message.GetEvents()) == 0 && !message.GetReset_():
-		w.heartbeats = true
-		return nil
-	case !w.heartbeats:
-		w.silence = watchSilenceMax
+		return nil // A heartbeat.
 	case message.GetToken() != "":
 		w.silence = w.client.silence
 	}

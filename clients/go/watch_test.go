@@ -289,10 +289,3 @@ func TestWatchLeavesASilentNode(t *testing.T) {
 		mustBe(t, err, ErrPermissionDenied)
 	}
 }
-
-func TestSilenceLimitIsLongWithoutHeartbeats(t *testing.T) {
-	w, _ := (&Client{silence: watchSilence}).watching(nil)
-	if w.received(message("", "t0")); w.silence != watchSilenceMax {
-		t.Fatalf("the limit is %v", w.silence)
-	}
-}

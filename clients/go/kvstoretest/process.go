@@ -19,7 +19,7 @@ const (
 	stderrTimeout  = 5 * time.Second
 	outputBytesMax = 64 << 10
 
-	remedy = "set KVSTORE to the absolute path of a kvstore binary newer than 0.5.0"
+	remedy = "set KVSTORE to the absolute path of a kvstore binary"
 )
 
 // running holds each process until it is stopped. Otherwise, if a test kept only the client, the garbage collector
