@@ -7,7 +7,6 @@ import { pointerText } from "./arguments.js";
 import { INTERNALS, lowerBound, queryRequest, readRoute, type BaseClient } from "./client.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import type { QueryCountOptions } from "./queries.js";
-import { MULTI_TENANCY_VERSION } from "./version.js";
 
 export interface AggregateOptions<Pointer extends string = string> extends Omit<QueryCountOptions, "orderBy" | "sort"> {
   /** The JSON Pointers of up to eight fields to total. Without any, the call only counts. */
@@ -43,7 +42,7 @@ export interface FieldTotals {
 
 /**
  * Counts and totals the documents that `query` would return. Without `groupBy`, there is exactly one group. `timeoutMs`
- * applies to each page. Needs cluster version 6.
+ * applies to each page.
  */
 export async function aggregate<Pointer extends string = never>(
   client: BaseClient,
@@ -54,11 +53,10 @@ export async function aggregate<Pointer extends string = never>(
   const grouping = options.groupBy === undefined ? {} : { groupBy: pointerText(options.groupBy) };
   const request = create(AggregateRequestSchema, { ...selection, ...grouping });
 
-  const [calls, version] = client[INTERNALS]();
+  const calls = client[INTERNALS]();
   const route = readRoute(lowerBound(options), options);
   for (;;) {
-    const checked = await version.require(options, MULTI_TENANCY_VERSION);
-    const page = await calls.run(false, checked, (stub, call) => stub.aggregate(request, call), route);
+    const page = await calls.run(false, options, (stub, call) => stub.aggregate(request, call), route);
     if (page.nextPageToken === "") {
       return page.groups.map(groupOf);
     }

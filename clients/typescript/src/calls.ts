@@ -138,8 +138,8 @@ export class Calls {
   router: Router | undefined;
   /** The number of calls in flight with the policy `leader-unless-busy`. */
   writes = 0;
-  /** The default TTL of locks in seconds, from the last GetRing response. */
-  lockTtl = LOCK_TTL_MIN;
+  /** The default TTL of locks in seconds, from the last GetRing response, or 0 before the first. */
+  lockTtl = 0;
 
   constructor(endpoints: readonly string[], open: (endpoint: string) => Channel, timeoutMs: number, clock: Clock) {
     this.#endpoints = endpoints;

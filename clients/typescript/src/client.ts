@@ -4,7 +4,6 @@
 // server's error reasons. The server validates everything else.
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import type { CallOptions as AttemptOptions } from "@connectrpc/connect";
 
 import {
   BatchGetRequestSchema,
@@ -26,8 +25,8 @@ import {
 import { commentOf, entryVersion, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf } from "./arguments.js";
 import { rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
 import { Cache, type CacheOptions } from "./cache.js";
-import { Calls, HEDGED_WRITE, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route, type Stub } from "./calls.js";
-import { folderItems, queryNeedsV3, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
+import { Calls, HEDGED_WRITE, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
+import { folderItems, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
 import { Entry } from "./entry.js";
 import { invalid, undefinedOn } from "./errors.js";
 import { jsonText } from "./json.js";
@@ -36,15 +35,14 @@ import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
 import { pipelined } from "./pipeline.js";
-import { checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, queryNeedsV6, rethrowUnsupported, selectionOf } from "./queries.js";
+import { indexDefinition, indexInfo, indexName, planOf, selectionOf } from "./queries.js";
 import type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import { awaitBuild } from "./readiness.js";
 import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
 import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
-import { putNeedsV3, someKey, txnNeedsV3, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
-import { HISTORY_VERSION, IF_EXISTS_VERSION, MULTI_TENANCY_VERSION, VersionCheck } from "./version.js";
+import { someKey, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
 export interface ClientOptions {
@@ -204,7 +202,6 @@ const CONSISTENCY = {
 /** The common part of `Client` for Node and `Client` for browsers. */
 export abstract class BaseClient {
   readonly #calls: Calls;
-  readonly #version: VersionCheck;
 
   /** @internal */
   protected constructor(
@@ -227,15 +224,14 @@ export abstract class BaseClient {
     }
     const open = options.connect ?? (options.pipelining === false ? connect : (endpoint: string) => pipelined(connect(endpoint)));
     this.#calls = new Calls(list, open, options.timeoutMs ?? TIMEOUT_MS, clock);
-    this.#version = new VersionCheck(this.#calls);
     if (options.routing !== false && options.connect === undefined && list.every((url) => url.startsWith(this.#calls.scheme))) {
       this.#calls.router = route?.(this.#calls);
     }
   }
 
   /** @internal */
-  [INTERNALS](): [Calls, VersionCheck] {
-    return [this.#calls, this.#version];
+  [INTERNALS](): Calls {
+    return this.#calls;
   }
 
   /** Stores `value` as JSON, replacing any existing value and its TTL. Returns the key's new version. */
@@ -263,8 +259,7 @@ export abstract class BaseClient {
   ): Promise<bigint> {
     const ifExists = options.ifExists === true;
     const request = create(PutRequestSchema, { key: keyText(key), content, ifExists, ...writeFields(key, options), ...lifetime(options) });
-    const checked = ifExists ? await this.#version.require(options, IF_EXISTS_VERSION) : options;
-    const answer = await this.#write(request, checked, (stub, call) => stub.put(request, call), writeRoute(key), putNeedsV3(request));
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.put(request, call), writeRoute(key));
     return answer.version;
   }
 
@@ -272,9 +267,8 @@ export abstract class BaseClient {
   async get(key: string, options: GetOptions = {}): Promise<Entry | undefined> {
     checkOptions("get", options, SCHEMAS.get);
     const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options), ...pointerOf(options) });
-    const checked = request.pointer === undefined ? options : await this.#version.require(options);
     return this.#calls
-      .run(false, checked, (stub, call) => stub.get(request, call), readRoute(key, options))
+      .run(false, options, (stub, call) => stub.get(request, call), readRoute(key, options))
       .then((response) => new Entry(response), undefinedOn("key-not-found"));
   }
 
@@ -285,7 +279,7 @@ export abstract class BaseClient {
   async touch(key: string, ttl: number | null, options: TouchOptions = {}): Promise<bigint> {
     checkOptions("touch", options, SCHEMAS.touch);
     const request = { key: keyText(key), ...touchTtl(ttl), ...writeFields(key, options) };
-    return (await this.#runV3(true, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
+    return (await this.#calls.run(true, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
   }
 
   /** Atomically applies a JSON Merge Patch (RFC 7396), in which `null` removes a member. Returns the new version. */
@@ -314,14 +308,14 @@ export abstract class BaseClient {
 
   async #patch(key: string, kind: "merge" | "jsonPatch", value: string, options: PatchOptions): Promise<bigint> {
     const request = { key: keyText(key), patch: { case: kind, value }, create: options.create === true, ...writeFields(key, options) };
-    return (await this.#write(request, options, (stub, call) => stub.patch(request, call), writeRoute(key), true)).version;
+    return (await this.#calls.run(true, options, (stub, call) => stub.patch(request, call), writeRoute(key))).version;
   }
 
   /** Deletes one key. Returns whether it existed. */
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
     checkOptions("delete", options, SCHEMAS.delete);
     const request = create(DeleteRequestSchema, { key: keyText(key), ...writeFields(key, options) });
-    const answer = await this.#write(request, options, (stub, call) => stub.delete(request, call), writeRoute(key));
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.delete(request, call), writeRoute(key));
     return answer.deleted;
   }
 
@@ -339,7 +333,7 @@ export abstract class BaseClient {
     const request = create(DeleteRangeRequestSchema, { ...range, ...commentOf(options) });
     // The call may need its whole deadline, of which a follower would get only half.
     const route: Route = { key: lowerBound(options), policy: "leader" };
-    const answer = await this.#write(request, options, (stub, call) => stub.deleteRange(request, call), route);
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.deleteRange(request, call), route);
     return Number(answer.deleted);
   }
 
@@ -361,7 +355,7 @@ export abstract class BaseClient {
     const request = create(BatchPutRequestSchema, { requestId: idOf(options.requestId), ...expiry(options), ...commentOf(options), perShard });
     // Use `fromEntries`, because an assignment would treat the key `__proto__` specially.
     request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)]));
-    const answer = await this.#write(request, options, (stub, call) => stub.batchPut(request, call), writeRoute(pairs[0]?.[0]));
+    const answer = await this.#calls.run(true, options, (stub, call) => stub.batchPut(request, call), writeRoute(pairs[0]?.[0]));
     return answer.count;
   }
 
@@ -384,7 +378,7 @@ export abstract class BaseClient {
 
   async #txn(request: TxnRequest, options: CallOptions): Promise<TxnResult> {
     const route = writeRoute(someKey(request));
-    return txnResult(await this.#write(request, options, (stub, call) => stub.txn(request, call), route, txnNeedsV3(request)));
+    return txnResult(await this.#calls.run(true, options, (stub, call) => stub.txn(request, call), route));
   }
 
   /**
@@ -451,12 +445,8 @@ export abstract class BaseClient {
     itemsOf: (page: RangeResponse) => T[],
   ): AsyncGenerator<T, void, undefined> {
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...query });
-    const needsV3 = queryNeedsV3(request) || request.delimiter !== "";
     const route = readRoute(lowerBound(options), options);
-    yield* this.#pages(options, request, itemsOf, async () => {
-      const checked = needsV3 ? await this.#version.require(options) : options;
-      return this.#calls.run(false, checked, (stub, call) => stub.range(request, call), route);
-    });
+    yield* this.#pages(options, request, itemsOf, () => this.#calls.run(false, options, (stub, call) => stub.range(request, call), route));
   }
 
   /** Yields items up to the limit. Sets the limit and the token of `request` before `fetch` sends it. */
@@ -487,14 +477,14 @@ export abstract class BaseClient {
     const route = readRoute(lowerBound(options), options);
     let total = 0;
     do {
-      const page = await this.#runV3(false, options, (stub, call) => stub.count(request, call), route);
+      const page = await this.#calls.run(false, options, (stub, call) => stub.count(request, call), route);
       total += Number(page.count);
       request.pageToken = page.nextPageToken;
     } while (request.pageToken !== "");
     return total;
   }
 
-  /** Like `range`, but can also order by fields and test membership. Needs cluster version 4. */
+  /** Like `range`, but can also order by fields and test membership. */
   async *query(options: DocumentQueryOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("query", options, SCHEMAS.query);
     const request = queryRequest(options);
@@ -531,10 +521,7 @@ export abstract class BaseClient {
 
   async #query(request: QueryRequest, options: DocumentQueryOptions): Promise<QueryResponse> {
     const route = readRoute(lowerBound(options), options);
-    const checked = queryNeedsV6(request) ? await this.#version.require(options, MULTI_TENANCY_VERSION) : options;
-    const page = await this.#runV4(false, checked, (stub, call) => stub.query(request, call), route);
-    checkQueryVersion(request, page);
-    return page;
+    return this.#calls.run(false, options, (stub, call) => stub.query(request, call), route);
   }
 
   /**
@@ -550,9 +537,7 @@ export abstract class BaseClient {
     const request = indexDefinition(name, options);
     const deadline = options.timeoutMs === undefined ? Infinity : this.#calls.deadline(options);
 
-    // An older node would ignore the pattern, and index all keys.
-    const checked = request.pattern === "" ? options : await this.#version.require(options, MULTI_TENANCY_VERSION);
-    const { index, warning } = await this.#runV4(true, checked, (stub, call) => stub.createIndex(request, call));
+    const { index, warning } = await this.#calls.run(true, options, (stub, call) => stub.createIndex(request, call));
     if (warning !== "") {
       console.warn(`kvstore: index ${JSON.stringify(name)}: ${warning}`);
     }
@@ -567,14 +552,14 @@ export abstract class BaseClient {
   /** Lists the indexes that the user can query, in name order, with their build progress, size and use. */
   async listIndexes(options: CallOptions = {}): Promise<IndexInfo[]> {
     checkOptions("listIndexes", options, SCHEMAS.call);
-    return (await this.#runV4(false, options, (stub, call) => stub.listIndexes({}, call))).indexes.map(indexInfo);
+    return (await this.#calls.run(false, options, (stub, call) => stub.listIndexes({}, call))).indexes.map(indexInfo);
   }
 
   /** Drops an index, or cancels its build. Returns whether the index existed. Needs the admin permission. */
   async dropIndex(name: string, options: CallOptions = {}): Promise<boolean> {
     checkOptions("dropIndex", options, SCHEMAS.call);
     const request = { name: indexName(name) };
-    return (await this.#runV4(true, options, (stub, call) => stub.dropIndex(request, call))).dropped;
+    return (await this.#calls.run(true, options, (stub, call) => stub.dropIndex(request, call))).dropped;
   }
 
   /**
@@ -592,9 +577,6 @@ export abstract class BaseClient {
     const limit = limitOf(options);
     const request = { ...bounds(options), ...freshness(options), ...query, ...(limit !== undefined && { limit: BigInt(limit) }) };
     const scan = new Scan(this.#calls, request, options);
-    if (queryNeedsV3(query)) {
-      await this.#version.require(options);
-    }
     try {
       for (let item = await scan.next(); item !== undefined; item = await scan.next()) {
         yield new Entry(item);
@@ -618,9 +600,6 @@ export abstract class BaseClient {
 
   async *#watch(options: FilteredWatchOptions, timeoutMs?: number): AsyncGenerator<FilteredChange, void, undefined> {
     const watch = new Watch(this.#calls, options, timeoutMs);
-    if (watch.needsV3) {
-      await this.#version.require({ signal: options.signal, timeoutMs });
-    }
     try {
       for (;;) {
         for (const change of await watch.next()) {
@@ -646,7 +625,7 @@ export abstract class BaseClient {
   async grantLease(ttl: number, options: WriteOptions = {}): Promise<bigint> {
     checkOptions("grantLease", options, SCHEMAS.write);
     const request = { ttl: ttlSeconds(ttl), requestId: idOf(options.requestId) };
-    return (await this.#runV3(true, options, (stub, call) => stub.grantLease(request, call), HEDGED_WRITE)).id;
+    return (await this.#calls.run(true, options, (stub, call) => stub.grantLease(request, call), HEDGED_WRITE)).id;
   }
 
   /** Restarts the TTLs of leases. Returns the ids of the leases that have ended. */
@@ -656,21 +635,21 @@ export abstract class BaseClient {
       throw invalid("INVALID_REQUEST", "ids must be a list of lease ids");
     }
     const request = { ids: Array.from(ids, leaseId) };
-    return (await this.#runV3(true, options, (stub, call) => stub.renewLeases(request, call), HEDGED_WRITE)).ended;
+    return (await this.#calls.run(true, options, (stub, call) => stub.renewLeases(request, call), HEDGED_WRITE)).ended;
   }
 
   /** Ends a lease and deletes its keys. Returns false if the lease had already ended. */
   async revokeLease(id: bigint, options: CallOptions = {}): Promise<boolean> {
     checkOptions("revokeLease", options, SCHEMAS.call);
     const request = { id: leaseId(id) };
-    return (await this.#runV3(true, options, (stub, call) => stub.revokeLease(request, call), HEDGED_WRITE)).revoked;
+    return (await this.#calls.run(true, options, (stub, call) => stub.revokeLease(request, call), HEDGED_WRITE)).revoked;
   }
 
   /** Describes a lease. Returns `undefined` if the lease has ended. */
   async getLease(id: bigint, options: GetLeaseOptions = {}): Promise<LeaseDetails | undefined> {
     checkOptions("getLease", options, SCHEMAS.getLease);
     const request = { id: leaseId(id), keys: options.keys === true };
-    return this.#runV3(false, options, (stub, call) => stub.getLease(request, call)).then(
+    return this.#calls.run(false, options, (stub, call) => stub.getLease(request, call)).then(
       ({ grantedTtl, ttl, owner, keys, moreKeys }) => ({ id, grantedTtl, ttl, owner, keys, moreKeys }),
       undefinedOn("lease-not-found"),
     );
@@ -682,7 +661,7 @@ export abstract class BaseClient {
     const { pageSize } = options;
     const request = { pageToken: "", ...(pageSize !== undefined && { limit: uint("pageSize", pageSize, "INVALID_LIMIT") }) };
     do {
-      const page = await this.#runV3(false, options, (stub, call) => stub.listLeases(request, call));
+      const page = await this.#calls.run(false, options, (stub, call) => stub.listLeases(request, call));
       for (const { id, grantedTtl, ttl, owner } of page.leases) {
         this.#calls.check(options.signal);
         yield { id, grantedTtl, ttl, owner };
@@ -698,22 +677,20 @@ export abstract class BaseClient {
   async lease(ttl: number, options: CallOptions = {}): Promise<Lease> {
     checkOptions("lease", options, SCHEMAS.call);
     const seconds = ttlSeconds(ttl);
-    // Check first, so that waiting for a node that has just started does not use up the TTL.
-    const checked = await this.#version.require(options);
     const sent = this.#calls.clock.now();
-    return new Lease(this, this.#calls, await this.grantLease(seconds, checked), seconds, sent, options.headers);
+    return new Lease(this, this.#calls, await this.grantLease(seconds, options), seconds, sent, options.headers);
   }
 
   /** Waits for the lock whose key is `name`, and acquires it. Locks are neither reentrant nor fair. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions("lock", options, SCHEMAS.lock);
-    return new Acquisition(this, this.#calls, this.#version, this.#watch.bind(this), name, options).wait();
+    return new Acquisition(this, this.#calls, this.#watch.bind(this), name, options).wait();
   }
 
   /** Like `lock`, but returns `undefined` if the lock is held. */
   async tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
     checkOptions("tryLock", options, SCHEMAS.lock);
-    return new Acquisition(this, this.#calls, this.#version, this.#watch.bind(this), name, options).once();
+    return new Acquisition(this, this.#calls, this.#watch.bind(this), name, options).once();
   }
 
   /** Returns the leader election whose key is `name`, without sending a request. */
@@ -721,28 +698,6 @@ export abstract class BaseClient {
     rejectOptions("election", arguments[1]);
     return new Election(this, name);
   }
-
-  /** Runs a write, after checking the cluster version if an older node would ignore one of its fields. */
-  async #write<T>(
-    { comment }: CommentOptions,
-    options: CallOptions,
-    attempt: (stub: Stub, options: AttemptOptions) => Promise<T>,
-    route: Route,
-    needsV3 = false,
-  ): Promise<T> {
-    if (comment !== undefined) {
-      return this.#calls.run(true, await this.#version.require(options, HISTORY_VERSION), attempt, route);
-    }
-    return needsV3 ? this.#runV3(true, options, attempt, route) : this.#calls.run(true, options, attempt, route);
-  }
-
-  /** Runs a call that needs cluster version 3. */
-  readonly #runV3: Calls["run"] = async (write, options, attempt, route) =>
-    this.#calls.run(write, await this.#version.require(options), attempt, route);
-
-  /** Runs a call of QueryService. It needs no check for version 4, because a node that lacks the service rejects the call. */
-  readonly #runV4: Calls["run"] = async (write, options, attempt, route) =>
-    this.#calls.run(write, options, attempt, route).catch(rethrowUnsupported);
 
   /** Returns the storage and operation statistics of the responding node. */
   async stats(options: CallOptions = {}): Promise<Stats> {

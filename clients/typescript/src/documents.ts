@@ -75,11 +75,6 @@ export function queryOf({ filter, fields }: QueryOptions): Query {
   };
 }
 
-/** True if the query has a field that an older node would ignore. */
-export function queryNeedsV3({ filter, fields }: Query): boolean {
-  return filter.length > 0 || fields.length > 0;
-}
-
 /** Merges a page's entries and common prefixes in key order. */
 export function folderItems({ items, prefixes }: RangeResponse, reverse: boolean): (Entry | string)[] {
   const keyOf = (item: Entry | string): string => (typeof item === "string" ? item : item.key);

@@ -41,7 +41,7 @@ export type KvErrorCode = (typeof CODES)[Code];
  * - `field-not-found`: the key exists, but its document has no part at the JSON Pointer.
  * - `lease-not-found`: the lease has expired, was revoked or never existed. Grant a new lease.
  * - `patch-failed`: the patch does not apply to the stored document. Nothing was written.
- * - `unsupported`: not applied, because the cluster or the node is too old. Upgrade the cluster.
+ * - `unsupported`: not applied, because the node, or a proxy in front of it, does not implement the call.
  * - `overloaded`: not applied, because a server limit was reached. Reduce the request rate.
  * - `unavailable`: not applied, because no node could serve the request. Retry later.
  * - `outcome-unknown`: the write may or may not have been applied. Read the key, or retry with the same `requestId`.
@@ -195,6 +195,8 @@ function kindOf(code: Code, reason: string): KvErrorKind {
       return "unavailable";
     case Code.DeadlineExceeded:
       return "deadline-exceeded";
+    case Code.Unimplemented:
+      return "unsupported";
     case Code.DataLoss:
       return "corruption";
     case Code.Unauthenticated:

@@ -16,8 +16,7 @@ export function nocase(field: string): string {
 }
 
 /**
- * Indexes RFC 3339 strings as instants, for queries with `asTime`. `field` is a JSON Pointer or a result of `each`. Needs
- * cluster version 6.
+ * Indexes RFC 3339 strings as instants, for queries with `asTime`. `field` is a JSON Pointer or a result of `each`.
  */
 export function time(field: string): string {
   return `time(${pointerText(field)})`;

@@ -22,7 +22,7 @@ export interface HistoryPolicy {
   readonly ready: boolean;
   /** The earliest time that `planRollback` accepts, or `undefined` until the policy is ready. */
   readonly earliest: Date | undefined;
-  /** The earliest time that `getAt` and `rangeAt` accept. Absent until the policy is ready, and below cluster version 7. */
+  /** The earliest time that `getAt` and `rangeAt` accept. Absent until the policy is ready. */
   readonly consistentSince?: Date;
   /** The time until which earlier, higher limits still apply. Absent outside a grace period. */
   readonly graceUntil?: Date;
@@ -44,7 +44,7 @@ export interface KeyVersion {
   /** What the change stored, with the TTL that it had then, or `undefined` if the change removed the key. */
   readonly entry: Entry | undefined;
   readonly operation: HistoryOperation;
-  /** The time of the change. From cluster version 7, all changes of a transaction have one time. */
+  /** The time of the change. All changes of a transaction have one time. */
   readonly time: Date;
   /** The authenticated user. Empty without authentication, and if no user made the change. */
   readonly user: string;

@@ -9,9 +9,8 @@ import { keyVersionOf, pastEntryOf, policyOf, required } from "./history-types.j
 import type { HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
 import { CALL, checkOptions, isPlainObject, type Schema } from "./options.js";
 import { awaitBuild } from "./readiness.js";
-import { HISTORY_VERSION, PAST_READS_VERSION, type VersionCheck } from "./version.js";
 
-/** Selects the keys of a policy by a pattern instead of a prefix. Needs cluster version 7. */
+/** Selects the keys of a policy by a pattern instead of a prefix. */
 export interface HistoryPattern {
   /** The start of the covered keys, in which a segment `*` stands for any one segment. */
   pattern: string;
@@ -26,7 +25,7 @@ export interface EnableHistoryOptions extends CallOptions {
   keep?: number | undefined;
   /**
    * Delays a lower limit by this many seconds, so that another call can raise it again without a loss. By default, a lower
-   * limit deletes versions at once. Needs cluster version 7.
+   * limit deletes versions at once.
    */
   grace?: number | undefined;
 }
@@ -90,7 +89,7 @@ const ROLLBACK: Schema<RollbackOptions> = {
   ...CALL,
 };
 
-/** Returns the key history methods of a client, without sending a request. They need cluster version 6. */
+/** Returns the key history methods of a client, without sending a request. */
 export function keyHistory(client: BaseClient): KeyHistory {
   return new KeyHistory(client);
 }
@@ -98,11 +97,10 @@ export function keyHistory(client: BaseClient): KeyHistory {
 /** Manages history policies, reads past versions, and rolls keys back. */
 export class KeyHistory {
   readonly #calls: Calls;
-  readonly #version: VersionCheck;
 
   /** @internal */
   constructor(client: BaseClient) {
-    [this.#calls, this.#version] = client[INTERNALS]();
+    this.#calls = client[INTERNALS]();
   }
 
   /**
@@ -123,8 +121,7 @@ export class KeyHistory {
     const name = "pattern" in scope ? scope.pattern : scope.prefix;
     const deadline = options.timeoutMs === undefined ? Infinity : this.#calls.deadline(options);
 
-    const run = "pattern" in scope || grace > 0 ? this.#runV7 : this.#run;
-    const { policy, warning } = await run(true, options, (stub, call) => stub.enableHistory(request, call));
+    const { policy, warning } = await this.#calls.run(true, options, (stub, call) => stub.enableHistory(request, call));
     if (warning !== "") {
       console.warn(`kvstore: history policy ${JSON.stringify(name)}: ${warning}`);
     }
@@ -140,14 +137,13 @@ export class KeyHistory {
   async disableHistory(keys: string | Pick<HistoryPattern, "pattern">, options: CallOptions = {}): Promise<boolean> {
     checkOptions("disableHistory", options, CALL);
     const request = scopeOf("disableHistory", keys);
-    const run = "pattern" in request ? this.#runV7 : this.#run;
-    return (await run(true, options, (stub, call) => stub.disableHistory(request, call))).disabled;
+    return (await this.#calls.run(true, options, (stub, call) => stub.disableHistory(request, call))).disabled;
   }
 
   /** Lists the policies that cover keys which the user may read, in prefix order. */
   async historyPolicies(options: CallOptions = {}): Promise<HistoryPolicy[]> {
     checkOptions("historyPolicies", options, CALL);
-    return (await this.#run(false, options, (stub, call) => stub.listHistoryPolicies({}, call))).policies.map(policyOf);
+    return (await this.#calls.run(false, options, (stub, call) => stub.listHistoryPolicies({}, call))).policies.map(policyOf);
   }
 
   /** Iterates over the versions of a key, newest first. `timeoutMs` applies to each page. */
@@ -174,7 +170,7 @@ export class KeyHistory {
     };
 
     do {
-      const page = await this.#run(false, options, (stub, call) => stub.listVersions(request, call));
+      const page = await this.#calls.run(false, options, (stub, call) => stub.listVersions(request, call));
       for (const message of page.versions) {
         this.#calls.check(options.signal);
         yield keyVersionOf(message);
@@ -187,7 +183,7 @@ export class KeyHistory {
   async getVersion(key: string, wanted: bigint, options: CallOptions = {}): Promise<KeyVersion | undefined> {
     checkOptions("getVersion", options, CALL);
     const request = { key: keyText(key), version: version("the version", wanted) };
-    return this.#run(false, options, (stub, call) => stub.getVersion(request, call)).then(
+    return this.#calls.run(false, options, (stub, call) => stub.getVersion(request, call)).then(
       (response) => keyVersionOf(required(response.version, "version")),
       undefinedOn("key-not-found"),
     );
@@ -195,12 +191,12 @@ export class KeyHistory {
 
   /**
    * Reads a key as it was at a past time, or returns `undefined` if it did not exist. The entry's `ttl` is the full lifetime
-   * that the key had then, and not the time that was left. Needs cluster version 7.
+   * that the key had then, and not the time that was left.
    */
   async getAt(key: string, time: Date, options: CallOptions = {}): Promise<Entry | undefined> {
     checkOptions("getAt", options, CALL);
     const request = { key: keyText(key), timeMs: unixMs("time", time) };
-    return (await this.#runV7(false, options, (stub, call) => stub.readAt(request, call))).versions.map(pastEntryOf)[0];
+    return (await this.#calls.run(false, options, (stub, call) => stub.readAt(request, call))).versions.map(pastEntryOf)[0];
   }
 
   /**
@@ -221,7 +217,7 @@ export class KeyHistory {
     };
 
     do {
-      const page = await this.#runV7(false, options, (stub, call) => stub.readAt(request, call));
+      const page = await this.#calls.run(false, options, (stub, call) => stub.readAt(request, call));
       for (const message of page.versions) {
         this.#calls.check(options.signal);
         yield pastEntryOf(message);
@@ -245,7 +241,7 @@ export class KeyHistory {
     }
 
     const request = { steps: [{ key: keyText(key), toVersion, ifVersion, ...expiry(options) }], ...fields };
-    const { versions } = await this.#run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
+    const { versions } = await this.#calls.run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
     return required(versions[0], "version");
   }
 
@@ -260,7 +256,7 @@ export class KeyHistory {
     let approximate = false;
     let keys = 0;
     do {
-      const page = await this.#run(false, options, (stub, call) => stub.planRollback(request, call));
+      const page = await this.#calls.run(false, options, (stub, call) => stub.planRollback(request, call));
       keys += page.steps.length + page.unreachableKeys.length + page.leasedKeys.length;
       if (keys > PLAN_KEYS_MAX) {
         const message = `the rollback plan has more than ${PLAN_KEYS_MAX} keys; roll back longer prefixes one by one`;
@@ -305,7 +301,7 @@ export class KeyHistory {
       for (const steps of pages) {
         const request = { steps, requestId: idOf(undefined), ...comment };
         try {
-          await this.#run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
+          await this.#calls.run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
           restored += steps.length;
         } catch (error) {
           if (!(error instanceof KvError && error.reason === "QUOTA" && "tenant" in error.metadata)) {
@@ -328,18 +324,18 @@ export class KeyHistory {
   }
 
   /**
-   * Deletes the past versions of a key, and returns how many it deleted. From cluster version 7, a deleted key loses its
+   * Deletes the past versions of a key, and returns how many it deleted. A deleted key loses its
    * entire history. Needs the admin permission.
    */
   async purgeHistory(key: string, options: CallOptions = {}): Promise<number> {
     checkOptions("purgeHistory", options, CALL);
     const request = { key: keyText(key) };
-    return (await this.#run(true, options, (stub, call) => stub.purgeHistory(request, call))).purged;
+    return (await this.#calls.run(true, options, (stub, call) => stub.purgeHistory(request, call))).purged;
   }
 
   /**
    * Like `purgeHistory`, for all keys under a prefix. The purge is not atomic, so repeat it after an error. `timeoutMs`
-   * applies to each page. Needs cluster version 7.
+   * applies to each page.
    */
   async purgeHistoryPrefix(prefix: string, options: PurgeHistoryOptions = {}): Promise<number> {
     checkOptions("purgeHistoryPrefix", options, PURGE);
@@ -350,18 +346,12 @@ export class KeyHistory {
 
     let purged = 0;
     do {
-      const page = await this.#runV7(true, options, (stub, call) => stub.purgeHistory(request, call));
+      const page = await this.#calls.run(true, options, (stub, call) => stub.purgeHistory(request, call));
       purged += page.purged;
       request.pageToken = page.nextPageToken;
     } while (request.pageToken !== "");
     return purged;
   }
-
-  readonly #run: Calls["run"] = async (write, options, attempt, route) =>
-    this.#calls.run(write, await this.#version.require(options, HISTORY_VERSION), attempt, route);
-
-  readonly #runV7: Calls["run"] = async (write, options, attempt) =>
-    this.#calls.run(write, await this.#version.require(options, PAST_READS_VERSION), attempt);
 }
 
 /** Returns the request fields that select the keys of a policy. */

@@ -8,9 +8,9 @@ import type { Entry } from "./entry.js";
 import { KvError, undefinedOn } from "./errors.js";
 import { jsonText } from "./json.js";
 import { RETRY_MS, TIMER_MAX_MS, type Lease } from "./lease.js";
+import { learnLockTtl } from "./lock-ttl.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import type { Condition } from "./txn.js";
-import type { VersionCheck } from "./version.js";
 import type { StartWatch } from "./watch.js";
 
 /** A holder watches its key only after this time, so that short critical sections open no stream. */
@@ -138,7 +138,6 @@ export class Acquisition {
   constructor(
     private readonly client: BaseClient,
     private readonly calls: Calls,
-    private readonly version: VersionCheck,
     private readonly watch: StartWatch,
     name: string,
     private readonly options: LockOptions,
@@ -194,9 +193,9 @@ export class Acquisition {
       return true;
     }
 
-    // A cluster that has passed the version check may be in an election, which the default TTL outlasts.
+    // A cluster that has responded to GetRing may be in an election, which the default TTL outlasts.
     const reachable = timedOut || reason !== "";
-    return reachable && this.version.passed && clock.now() - this.#begun < 1000 * lockTtl;
+    return reachable && lockTtl > 0 && clock.now() - this.#begun < 1000 * lockTtl;
   }
 
   async #stopAt(deadline: number): Promise<void> {
@@ -210,8 +209,8 @@ export class Acquisition {
 
   /** Grants a lease, and closes it again unless `acquire` returns a fencing token while the lease is alive. */
   async #withLease(options: CallOptions, acquire: (lease: Lease) => Promise<bigint>): Promise<Lock> {
-    const checked = await this.version.require(options); // Also fetches the default TTL.
-    const lease = await this.client.lease(this.#ttl ?? this.calls.lockTtl, checked);
+    const rest = await learnLockTtl(this.calls, options);
+    const lease = await this.client.lease(this.#ttl ?? this.calls.lockTtl, rest);
     this.#established = true;
     try {
       const token = await acquire(lease);

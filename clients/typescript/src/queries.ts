@@ -20,7 +20,7 @@ import { checkOptions, SCHEMAS } from "./options.js";
 
 /**
  * A test for membership in an array, for queries only. With `contains`, the part is an array with an element that equals
- * the operand. With `oneOf`, the part equals an element of the operand. With `containsAny`, which needs cluster version 6,
+ * the operand. With `oneOf`, the part equals an element of the operand. With `containsAny`,
  * the part is an array that shares an element with the operand. `text` is an already encoded operand.
  */
 export type MembershipTest = { readonly pointer: string } & (
@@ -41,17 +41,17 @@ export interface DocumentQueryOptions extends Omit<RangeOptions, "filter"> {
   orderBy?: string | undefined;
   /**
    * Like `orderBy`, which it excludes, but with up to four fields, such as `["-/total", "/name"]`, where `-` means
-   * descending. Ties are in key order, in the direction of the last field. Needs cluster version 5.
+   * descending. Ties are in key order, in the direction of the last field.
    */
   sort?: readonly string[] | undefined;
-  /** The JSON Pointers whose strings the tests and the ordering compare case-folded. Needs cluster version 5. */
+  /** The JSON Pointers whose strings the tests and the ordering compare case-folded. */
   ignoreCase?: readonly string[] | undefined;
   /**
    * The JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An operand is such a string or
-   * a `Date`. Needs cluster version 6.
+   * a `Date`.
    */
   asTime?: readonly string[] | undefined;
-  /** Uses this index instead of the planner's choice, and fails if it cannot serve the query. Needs cluster version 5. */
+  /** Uses this index instead of the planner's choice, and fails if it cannot serve the query. */
   index?: string | undefined;
 }
 
@@ -96,7 +96,7 @@ export interface QueryPlan {
 export interface CreateIndexOptions extends CallOptions {
   /** The index covers the keys with this prefix, or all keys if it is empty. */
   prefix: string;
-  /** One to four JSON Pointers or, with cluster version 5, results of `descending`, `nocase` and `each`. */
+  /** One to four JSON Pointers or results of `descending`, `nocase` and `each`. */
   fields: readonly string[];
   /** Partitions the index by this many leading key segments. The index then serves only ranges within one partition. */
   segments?: number | undefined;
@@ -109,7 +109,7 @@ export interface CreateIndexOptions extends CallOptions {
 export interface CreatePatternIndexOptions extends Omit<CreateIndexOptions, "prefix" | "segments"> {
   /**
    * The index covers the keys that start with this pattern, in which a segment `*` stands for any one segment. It serves
-   * ranges within one matching prefix. Needs cluster version 6.
+   * ranges within one matching prefix.
    */
   pattern: string;
 }
@@ -140,11 +140,6 @@ export interface IndexInfo {
   /** The Unix time of the last of those reads, in milliseconds. */
   readonly lastReadMs?: number;
 }
-
-/** The first `QueryResponse.queryVersion` of nodes that apply `sort`, `ignoreCase` and `index`. */
-const QUERY_VERSION_WITH_OPTIONS = 2;
-/** The first version of nodes that apply `asTime`. */
-const QUERY_VERSION_WITH_TIMES = 3;
 
 type Selection = Pick<QueryRequest, "filter" | "membership" | "fields" | "orderBy" | "sort" | "ignoreCase" | "asTime" | "index">;
 
@@ -183,27 +178,6 @@ function membershipMessage(test: Members, op: MembershipOp, where: string): Memb
 
   const value = operand === "text" ? valueText(test["text"]) : jsonText(test["value"]);
   return create(MembershipTestSchema, { pointer: pointerText(test["pointer"]), test: { case: op, value } });
-}
-
-/** True if the query may be sent only after the check for cluster version 6. */
-export function queryNeedsV6({ asTime, membership }: QueryRequest): boolean {
-  return asTime.length > 0 || membership.some(({ test }) => test.case === "containsAny");
-}
-
-/** Throws if the node ignored an option. Every page is checked, because each may come from a different node. */
-export function checkQueryVersion({ sort, ignoreCase, asTime, index }: QueryRequest, { queryVersion }: QueryResponse): void {
-  const hasOptions = sort.length > 0 || ignoreCase.length > 0 || index !== "";
-  if (hasOptions && queryVersion < QUERY_VERSION_WITH_OPTIONS) {
-    throw outdatedNode("sort, ignoreCase and index need cluster version 5, but a node runs release 0.4.0");
-  }
-  if (asTime.length > 0 && queryVersion < QUERY_VERSION_WITH_TIMES) {
-    throw outdatedNode("asTime needs cluster version 6, but a node runs release 0.5.0 or earlier");
-  }
-}
-
-function outdatedNode(problem: string, options?: ErrorOptions): KvError {
-  const message = `${problem}; upgrade all nodes and run \`kvstore cluster upgrade\``;
-  return new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message, {}, options);
 }
 
 export function planOf({ plan, items }: QueryResponse): QueryPlan {
@@ -258,12 +232,4 @@ export function indexInfo(index: Index | undefined): IndexInfo {
     ...(reads !== undefined && { reads: Number(reads) }),
     ...(lastReadMs !== undefined && { lastReadMs: Number(lastReadMs) }),
   };
-}
-
-/** A rejection handler that turns the UNIMPLEMENTED of a node without QueryService into `unsupported`. */
-export function rethrowUnsupported(error: unknown): never {
-  if (error instanceof KvError && error.code === "UNIMPLEMENTED") {
-    throw outdatedNode("the node does not implement queries and indexes, which need cluster version 4", { cause: error });
-  }
-  throw error;
 }

@@ -8,7 +8,7 @@ const STOP_TIMEOUT_MS = 30_000;
 const OUTPUT_CHARACTERS_MAX = 16_384;
 
 const CLEAN_EXIT = "exited with status 0";
-const BINARY_REMEDY = "set KVSTORE or the option binary to the path of kvstore 0.6.0 or later, or add its directory to PATH";
+const BINARY_REMEDY = "set KVSTORE or the option binary to the path of kvstore, or add its directory to PATH";
 
 interface Addresses {
   readonly grpc: string;

@@ -8,8 +8,6 @@ import {
   type ConditionSchema,
   type Operation as OperationMessage,
   type OperationResult as OperationResultMessage,
-  type PutOperation,
-  type PutRequest,
   type TxnRequest,
   type TxnResponse,
 } from "../gen/kvstore/v1/kv_pb.js";
@@ -104,27 +102,6 @@ export function txnRequest({ when = [], do: operations = [], otherwise = [], req
 /** One of the keys, by which the transaction is routed. */
 export function someKey({ conditions, operations, otherwise }: TxnRequest): string | undefined {
   return conditions[0]?.key ?? (operations[0] ?? otherwise[0])?.kind.value?.key;
-}
-
-/** True if the put has a field that an older node would ignore. */
-export function putNeedsV3({ keepTtl, lease }: PutRequest | PutOperation): boolean {
-  return keepTtl || lease !== undefined;
-}
-
-/** True if the request has a field that an older node does not know. */
-export function txnNeedsV3({ conditions, operations, otherwise }: TxnRequest): boolean {
-  return conditions.some(({ test }) => test.case === "field" || test.case === "lease") || [...operations, ...otherwise].some(operationNeedsV3);
-}
-
-function operationNeedsV3({ kind }: OperationMessage): boolean {
-  switch (kind.case) {
-    case "put":
-      return putNeedsV3(kind.value);
-    case "add":
-      return kind.value.pointer !== undefined || kind.value.ttl !== undefined;
-    default:
-      return kind.case === "patch" || kind.case === "touch";
-  }
 }
 
 export function txnResult({ succeeded, failedConditions, results }: TxnResponse): TxnResult {

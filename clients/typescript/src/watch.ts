@@ -9,7 +9,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { EventKind, WatchRequestSchema, type WatchRequest, type WatchResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { text } from "./arguments.js";
 import { Attempts, backoffMs, retryable, type Calls, type Place } from "./calls.js";
-import { queryNeedsV3, queryOf, type FieldTest } from "./documents.js";
+import { queryOf, type FieldTest } from "./documents.js";
 import { Entry } from "./entry.js";
 import { cancelled, failureOf, KvError } from "./errors.js";
 import { StallDetector } from "./stall.js";
@@ -94,7 +94,7 @@ export type StartWatch = (options: FilteredWatchOptions, timeoutMs?: number) => 
 
 /** A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds. */
 const SILENCE_MS = 10_000;
-/** The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds. */
+/** The limit doubles after each timeout, up to this maximum. */
 const SILENCE_MAX_MS = 90_000;
 /**
  * Longer than all retries of a call, so that the retry count limits the start of a watch. A real deadline could expire
@@ -136,8 +136,6 @@ export class Watch {
   #stream: Stream<WatchResponse> | undefined;
   /** True until the stream has sent something. */
   #fresh = true;
-  /** True if the stream has sent a heartbeat. */
-  #heartbeats = false;
   /**
    * The current silence limit. It doubles after each timeout until a token arrives, so that a large message can still
    * pass a slow link.
@@ -167,11 +165,6 @@ export class Watch {
       ...queryOf(options),
     });
     this.#begin = new Attempts(calls, false, signal, calls.clock.now() + BEGIN_MS);
-  }
-
-  /** True if the watch may start only after the cluster version check. */
-  get needsV3(): boolean {
-    return queryNeedsV3(this.#request);
   }
 
   /** Waits for the next message and returns the changes that have not been delivered yet. */
@@ -214,7 +207,6 @@ export class Watch {
   #open({ endpoint, stub }: Place): Stream<WatchResponse> {
     this.#endpoint = endpoint;
     this.#fresh = true;
-    this.#heartbeats = false;
     const stream = new Stream(this.#signal, (signal) => stub.watch({ ...this.#request }, { signal }));
     this.#forget = this.#calls.onClose(() => void stream.close());
     return stream;
@@ -222,12 +214,9 @@ export class Watch {
 
   #received({ reset, events, token }: WatchResponse): FilteredChange[] {
     if (token === "" && events.length === 0 && !reset) {
-      this.#heartbeats = true;
-      return [];
+      return []; // A heartbeat.
     }
-    if (!this.#heartbeats) {
-      this.#silenceMs = SILENCE_MAX_MS;
-    } else if (token !== "") {
+    if (token !== "") {
       this.#silenceMs = SILENCE_MS;
     }
     const request = this.#request;

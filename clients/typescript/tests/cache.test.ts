@@ -38,7 +38,6 @@ async function feed(t: TestContext, ...steps: Step[]) {
   const requests: WatchRequest[] = [];
   const signals: AbortSignal[] = [];
   const server = await fake({
-    getRing: () => ({ clusterVersion: 3 }),
     async *watch(request, { signal }) {
       requests.push(request);
       signals.push(signal);

@@ -44,7 +44,7 @@ export async function fake(
       router.service(KvService, handlers);
       router.service(HistoryService, handlers);
       router.service(AggregationService, handlers);
-      // Without query handlers, the fake lacks the whole service, as an older node does.
+      // Without query handlers, the fake lacks the whole service.
       if (QueryService.methods.some(({ localName }) => localName in handlers)) {
         router.service(QueryService, handlers);
       }

@@ -113,7 +113,7 @@ describe("a frozen first endpoint", { concurrency: true, timeout: 60_000 }, () =
 
     for (const [name, call] of Object.entries(ACQUISITIONS)) {
       run(`${name} at the grant`, async (c) => {
-        await c.kv.count({ prefix: c.key, timeoutMs: 30_000 }); // Passes the version check.
+        await c.kv.tryLock(`${c.key}/other`, { timeoutMs: 30_000 }); // Fetches the default TTL.
         c.relay.frozen = true;
         await call(c);
       });

@@ -12,30 +12,9 @@ import { fake, refusal } from "./fake.js";
 import { testServer } from "./server.js";
 
 const connect = (url: string): Client => new Client({ endpoints: url, routing: false, timeoutMs: 30_000 });
-const getRing = () => ({ clusterVersion: 6 });
-const version7 = () => ({ clusterVersion: 7 });
-
-test("comments never reach an old cluster", async () => {
-  await using server = await fake({ getRing: () => ({ clusterVersion: 5 }), touch: () => ({}) });
-  using kv = connect(server.url);
-  const comment = "why";
-  await kv.touch("a", 1); // A successful check for a lower version must not count.
-
-  const calls = [
-    kv.put("a", 1, { comment }),
-    kv.mergePatch("a", {}, { comment }),
-    kv.delete("a", { comment }),
-    kv.deleteRange({ prefix: "a", comment }),
-    kv.batchPut({ a: 1 }, { comment }),
-    kv.txn({ do: [{ delete: "a" }], comment }),
-    keyHistory(kv).history("a").next(),
-  ];
-
-  await Promise.all(calls.map((call) => assert.rejects(call, { kind: "unsupported", message: /cluster version 6/ })));
-});
 
 test("unsafe arguments are rejected", async () => {
-  await using server = await fake({ getRing });
+  await using server = await fake({});
   using kv = connect(server.url);
   const past = keyHistory(kv);
 
@@ -52,7 +31,7 @@ test("unsafe arguments are rejected", async () => {
 test("enableHistory waits for its policy", async () => {
   let polls = 0;
   const listHistoryPolicies = () => ({ policies: [{ prefix: "o/", ready: true }, { prefix: "p/", ready: ++polls === 2 }] });
-  await using server = await fake({ getRing, enableHistory: () => ({ policy: {} }), listHistoryPolicies });
+  await using server = await fake({ enableHistory: () => ({ policy: {} }), listHistoryPolicies });
   using kv = connect(server.url);
 
   const policy = await keyHistory(kv).enableHistory("p/");
@@ -69,7 +48,7 @@ test("applyRollback retries a page and reports its progress", async () => {
     const error = errors[ids.push(requestId) - 1];
     return error === undefined ? {} : Promise.reject(error);
   };
-  await using server = await fake({ getRing, planRollback: ({ pageToken }) => pages[Number(pageToken)] ?? {}, rollback });
+  await using server = await fake({ planRollback: ({ pageToken }) => pages[Number(pageToken)] ?? {}, rollback });
   using kv = connect(server.url);
   const past = keyHistory(kv);
 
@@ -84,27 +63,10 @@ test("applyRollback retries a page and reports its progress", async () => {
   assert.notEqual(ids[1], ids[2]);
 });
 
-test("version 6 receives no newer request", async () => {
-  await using server = await fake({ getRing });
-  using kv = connect(server.url);
-  const past = keyHistory(kv);
-
-  const calls = [
-    past.enableHistory({ pattern: "*/" }),
-    past.enableHistory("a", { keep: 1, grace: 60 }),
-    past.disableHistory({ pattern: "*/" }),
-    past.getAt("a", new Date()),
-    past.rangeAt("a", new Date()).next(),
-    past.purgeHistoryPrefix("a"),
-  ];
-
-  await Promise.all(calls.map((call) => assert.rejects(call, { kind: "unsupported", message: /cluster version 7/ })));
-});
-
 test("enableHistory waits for a pattern and logs the warning", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
   const listHistoryPolicies = () => ({ policies: [{ prefix: "*/", pattern: "*/", ready: true }] });
-  await using server = await fake({ getRing: version7, enableHistory: () => ({ warning: "a probable mistake" }), listHistoryPolicies });
+  await using server = await fake({ enableHistory: () => ({ warning: "a probable mistake" }), listHistoryPolicies });
   using kv = connect(server.url);
 
   assert.equal((await keyHistory(kv).enableHistory({ pattern: "*/" })).pattern, "*/");
@@ -113,7 +75,7 @@ test("enableHistory waits for a pattern and logs the warning", async (t) => {
 
 test("a prefix purge adds up its pages", async () => {
   const pages = [{ purged: 2, nextPageToken: "1" }, { purged: 3 }];
-  await using server = await fake({ getRing: version7, purgeHistory: ({ pageToken }) => pages[Number(pageToken)] ?? {} });
+  await using server = await fake({ purgeHistory: ({ pageToken }) => pages[Number(pageToken)] ?? {} });
   using kv = connect(server.url);
 
   assert.equal(await keyHistory(kv).purgeHistoryPrefix("", { all: true }), 5);
@@ -127,7 +89,7 @@ test("applyRollback passes on the TTL of each step", async () => {
     sent.push(...request.steps.map(({ ttl }) => ttl));
     return {};
   };
-  await using server = await fake({ getRing, planRollback: () => ({ steps, approximate: true }), rollback });
+  await using server = await fake({ planRollback: () => ({ steps, approximate: true }), rollback });
   using kv = connect(server.url);
 
   const plan = await keyHistory(kv).planRollback("", new Date());
@@ -153,7 +115,7 @@ for (const [outcomes, keys, expected] of [
       const outcome = outcomes[sent.push(request) - 1] ?? outcomes.at(-1);
       return outcome === "+" ? {} : Promise.reject(overQuota());
     };
-    await using server = await fake({ getRing, rollback });
+    await using server = await fake({ rollback });
     using kv = connect(server.url);
     const pages = ["a", "b"].map((key) => [{ key, toVersion: 1n, ifVersion: 2n }]);
 

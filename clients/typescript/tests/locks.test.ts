@@ -23,7 +23,7 @@ async function leaseServer(handlers: Handlers) {
   let id = 0n;
   const revoked: bigint[] = [];
   const defaults: Handlers = {
-    getRing: () => ({ clusterVersion: 3 }),
+    getRing: () => ({}),
     grantLease: () => ({ id: ++id }),
     renewLeases: () => ({}),
     revokeLease: (request) => ({ revoked: revoked.push(request.id) > 0 }),
@@ -43,7 +43,7 @@ function state(lease?: bigint): NonNullable<Handlers["watch"]> {
 function advertising(header: string): NonNullable<Handlers["getRing"]> {
   return (_request, { responseHeader }) => {
     responseHeader.set("kvstore-lock-ttl", header);
-    return { clusterVersion: 3 };
+    return {};
   };
 }
 

@@ -54,7 +54,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
       assert.equal(await client.queryCount(), 4);
     });
 
-    test("an old node is unsupported", async () => {
+    test("an unimplemented method is unsupported", async () => {
       await using server = await fake({}, transport);
       using client = connect(server.url);
 
@@ -67,22 +67,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
         () => client.listIndexes(),
         () => client.dropIndex("i"),
       ]) {
-        await assert.rejects(call, { kind: "unsupported", message: /cluster version 4/ });
-      }
-    });
-
-    test("the page of a node that ignores an option is rejected", async () => {
-      const query = ({ pageToken, explain }: QueryRequest) => (pageToken === "" && !explain ? { nextPageToken: "1", queryVersion: 2 } : {});
-      await using server = await fake({ query }, transport);
-      using client = connect(server.url);
-      const unsupported = { kind: "unsupported", code: "FAILED_PRECONDITION", message: /cluster version 5/ };
-
-      for (const option of [{ sort: ["-/a"] }, { ignoreCase: ["/a"] }, { index: "i" }]) {
-        const { nextPageToken } = await client.queryPage(option);
-        await assert.rejects(client.queryPage({ ...option, pageToken: nextPageToken }), unsupported);
-        await assert.rejects(keys(client.query(option)), unsupported);
-        await assert.rejects(client.queryCount(option), unsupported);
-        await assert.rejects(client.explain(option), unsupported);
+        await assert.rejects(call, { kind: "unsupported", code: "UNIMPLEMENTED" });
       }
     });
 

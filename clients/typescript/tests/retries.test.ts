@@ -478,7 +478,7 @@ test("a port that serves something else is told apart from a failure", async () 
   await using server = await fake({});
   using client = new TestClient({ endpoints: server.url }, new TestClock());
   const error = await failureOf(client.put("a", 1));
-  assert.deepEqual([error.kind, error.code, error.reason], ["other", "UNIMPLEMENTED", ""]);
+  assert.deepEqual([error.kind, error.code, error.reason], ["unsupported", "UNIMPLEMENTED", ""]);
 });
 
 test("nothing is sent after close", async () => {

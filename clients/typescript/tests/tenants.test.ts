@@ -11,7 +11,6 @@ import { aggregate, descending, time } from "../src/node.js";
 import { fake, refusal, TestClient, TestClock } from "./fake.js";
 
 const connect = (...endpoints: string[]): TestClient => new TestClient({ endpoints, timeoutMs: 30_000 }, new TestClock());
-const getRing = () => ({ clusterVersion: 6 });
 
 function overQuota(tenant: string, code: Code = Code.ResourceExhausted, reason = "QUOTA"): ConnectError {
   const value = { reason, domain: "kvstore", metadata: { tenant } };
@@ -39,34 +38,20 @@ test("a partial write over a quota is final", async () => {
   await assert.rejects(kv.put("a", 1), { kind: "outcome-unknown" });
 });
 
-test("requests for version 6 never reach an old cluster", async () => {
-  await using server = await fake({ getRing: () => ({ clusterVersion: 5 }) });
-  using kv = connect(server.url);
-
-  const calls = [
-    kv.queryCount({ asTime: ["/a"] }),
-    kv.queryCount({ filter: [{ pointer: "/a", op: "containsAny", value: [1] }] }),
-    kv.createIndex("i", { pattern: "*/", fields: ["/a"] }),
-    aggregate(kv),
-  ];
-
-  await Promise.all(calls.map((call) => assert.rejects(call, { kind: "unsupported", message: /cluster version 6/ })));
-});
-
-test("a time query encodes a Date and checks every page", async () => {
+test("a time query encodes a Date", async () => {
   const sent: QueryRequest[] = [];
-  const query = (request: QueryRequest) => (sent.push(request) === 1 ? { queryVersion: 3, nextPageToken: "more" } : { queryVersion: 2 });
-  await using server = await fake({ getRing, query });
+  const query = (request: QueryRequest) => (sent.push(request) === 1 ? { nextPageToken: "more" } : {});
+  await using server = await fake({ query });
   using kv = connect(server.url);
 
-  await assert.rejects(kv.queryCount({ filter: [{ pointer: "/a", op: "<", value: new Date(0) }], asTime: ["/a"] }), { kind: "unsupported" });
+  await kv.queryCount({ filter: [{ pointer: "/a", op: "<", value: new Date(0) }], asTime: ["/a"] });
   assert.equal(sent[1]?.filter[0]?.test.value, '"1970-01-01T00:00:00.000Z"');
 });
 
 test("aggregate follows tokens, keeps every digit and rejects a limit", async () => {
   const sum = "9007199254740993.01";
   const last = { groups: [{ fields: [{ pointer: "/a", sum }] }] };
-  await using server = await fake({ getRing, aggregate: ({ pageToken }) => (pageToken === "" ? { nextPageToken: "more" } : last) });
+  await using server = await fake({ aggregate: ({ pageToken }) => (pageToken === "" ? { nextPageToken: "more" } : last) });
   using kv = connect(server.url);
 
   const [group] = await aggregate(kv, { fields: ["/a"] });

@@ -248,7 +248,6 @@ for (const [name, end] of [
 for (const [name, limitMs, messages] of [
   ["from the start", 2_500, []],
   ["after heartbeats", 10_000, [message(""), message("", "t1")]],
-  ["and has no heartbeats", 90_000, [message("", "t1")]],
 ] as const) {
   test(`a watch leaves a node that is silent ${name}`, { timeout: 30_000 }, async (t) => {
     const { setTimeout: set } = globalThis;
