@@ -701,7 +701,7 @@ export abstract class BaseClient {
 
   /** Returns the storage and operation statistics of the responding node. */
   async stats(options: CallOptions = {}): Promise<Stats> {
-    checkOptions("stats", options, SCHEMAS.stats);
+    checkOptions("stats", options, SCHEMAS.call);
     return this.#calls.run(false, options, (stub, call) => stub.stats({}, call));
   }
 

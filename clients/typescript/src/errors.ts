@@ -43,13 +43,14 @@ export type KvErrorCode = (typeof CODES)[Code];
  * - `patch-failed`: the patch does not apply to the stored document. Nothing was written.
  * - `unsupported`: not applied, because the node, or a proxy in front of it, does not implement the call.
  * - `overloaded`: not applied, because a server limit was reached. Reduce the request rate.
+ * - `quota-exceeded`: not applied, because the write would add data to a `tenant` that has reached its quota.
  * - `unavailable`: not applied, because no node could serve the request. Retry later.
  * - `outcome-unknown`: the write may or may not have been applied. Read the key, or retry with the same `requestId`.
  * - `deadline-exceeded`: a read timed out.
  * - `unauthenticated`: the server requires a credential, or rejected the token or certificate.
  * - `permission-denied`: the authenticated user lacks permission for the operation.
  * - `corruption`: data on the responding node is corrupt.
- * - `other`: see `code` and `reason`. A write over a quota has this kind, and a `tenant`.
+ * - `other`: see `code` and `reason`.
  */
 export type KvErrorKind =
   | "invalid-argument"
@@ -60,6 +61,7 @@ export type KvErrorKind =
   | "patch-failed"
   | "unsupported"
   | "overloaded"
+  | "quota-exceeded"
   | "unavailable"
   | "outcome-unknown"
   | "deadline-exceeded"
@@ -164,9 +166,8 @@ export function failureOf(thrown: unknown, write: boolean, late = false): Failur
   const delay = cause.findDetails(RetryInfoSchema)[0]?.retryDelay;
   const retryAfterMs = delay === undefined ? 0 : Number(delay.seconds) * 1000 + delay.nanos / 1e6;
 
-  // A quota error has no kind of its own, because programs match the kinds exhaustively.
   const isOverQuota = tenantOverQuota(info.reason, info.metadata) !== undefined;
-  const kind = isOverQuota ? "other" : (KINDS_BY_REASON.get(info.reason) ?? kindOf(cause.code, info.reason));
+  const kind = isOverQuota ? "quota-exceeded" : (KINDS_BY_REASON.get(info.reason) ?? kindOf(cause.code, info.reason));
   const error = new KvError(kind, CODES[cause.code], info.reason, cause.rawMessage, info.metadata, { cause });
   return { error, retryAfterMs, unsent: false };
 }

@@ -304,7 +304,7 @@ export class KeyHistory {
           await this.#calls.run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
           restored += steps.length;
         } catch (error) {
-          if (!(error instanceof KvError && error.reason === "QUOTA" && "tenant" in error.metadata)) {
+          if (!(error instanceof KvError && error.kind === "quota-exceeded")) {
             throw error instanceof KvError ? withProgress(error, restored) : error;
           }
           deferred.push(steps);

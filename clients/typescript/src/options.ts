@@ -1,5 +1,5 @@
-// Rejects options that are unsafe to ignore. TypeScript checks only object literals, and plain
-// JavaScript checks nothing, so a misspelled condition or bound would overwrite or delete too much.
+// Rejects unknown options, and those that do not apply to a method. TypeScript checks only object literals, and
+// plain JavaScript checks nothing, so a misspelled condition or bound would overwrite or delete too much.
 
 import type { AggregateOptions } from "./aggregate.js";
 import type { CacheOptions } from "./cache.js";
@@ -27,43 +27,22 @@ import type { ExpiryOptions } from "./transact.js";
 import type { TxnOptions } from "./txn.js";
 import type { FilteredWatchOptions } from "./watch.js";
 
-/** The type of an option's value. `other` is validated where the value is used, and `ignored` has no effect. */
-type ValueType = "flag" | "list" | "object" | "callback" | "other" | "ignored";
+/** The type of an option's value. `other` is validated where the value is used. */
+type ValueType = "flag" | "list" | "object" | "callback" | "other";
 
 /** Lists every option of `T`, so an option that is missing from a schema is a compile error. */
 export type Schema<T> = Readonly<Record<keyof T, ValueType>>;
 
-// Methods may share one options object, so a method ignores the options of other methods where that loses no guarantee.
-// For example, a read needs no request id, and a write is always linearizable. Later entries of a schema override these.
-const HINTS = { pageSize: "ignored", perShard: "ignored", keysOnly: "ignored" } as const;
-const NO_EXPIRY = { ttl: "ignored", keepTtl: "ignored" } as const;
-const NO_WRITE = {
-  ...HINTS,
-  ...NO_EXPIRY,
-  lease: "ignored",
-  ifVersion: "ignored",
-  ifUnchanged: "ignored",
-  ifExists: "ignored",
-  requestId: "ignored",
-  comment: "ignored",
-  create: "ignored",
-  all: "ignored",
-} as const;
-const NO_READ = { ...HINTS, consistency: "ignored", reverse: "ignored" } as const;
-const NO_CALL = { timeoutMs: "ignored", signal: "ignored", headers: "ignored" } as const;
-
 export const CALL: Schema<CallOptions> = { timeoutMs: "other", signal: "other", headers: "object" };
-const WRITE = { ...NO_READ, requestId: "other", ...CALL } as const;
+const WRITE = { requestId: "other", ...CALL } as const;
 const COMMENT = { comment: "other" } as const;
-const READ: Schema<ReadOptions> = { ...NO_WRITE, consistency: "other", ...CALL };
+const READ: Schema<ReadOptions> = { consistency: "other", ...CALL };
 const CONDITION = { ifVersion: "other", ifUnchanged: "other" } as const;
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
 const QUERY = { filter: "list", fields: "list" } as const;
 const MATCHING = { ignoreCase: "list", asTime: "list", index: "other" } as const;
 const PLANNING = { orderBy: "other", sort: "list", ...MATCHING } as const;
 const SCAN: Schema<ScanOptions> = { ...BOUNDS, ...READ, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY };
-// In a single page, `limit` is the page size, so ignoring `pageSize` would return more entries than the caller expects.
-const { pageSize: _pageSize, ...ONE_PAGE } = { ...SCAN, pageSize: "ignored", ...PLANNING } as const;
 const EXPIRY: Schema<ExpiryOptions> = { ttl: "other", keepTtl: "flag", lease: "other" };
 const CAMPAIGN: Schema<CampaignOptions> = { ttl: "other", timeoutMs: "other", signal: "other" };
 const PATCH = { value: "other", text: "other", create: "flag" } as const;
@@ -82,24 +61,23 @@ export const SCHEMAS = {
     connect: "other",
   } satisfies Schema<ClientOptions>,
   call: CALL,
-  stats: { ...NO_READ, ...NO_WRITE, ...CALL },
-  transact: { ...NO_READ, ...CALL, ...COMMENT },
+  transact: { ...CALL, ...COMMENT },
   read: READ,
   write: WRITE,
-  get: { ...NO_READ, pointer: "other", ...READ } satisfies Schema<GetOptions>,
+  get: { consistency: "other", pointer: "other", ...CALL } satisfies Schema<GetOptions>,
   patch: { create: "flag", ...CONDITION, ...WRITE, ...COMMENT } satisfies Schema<PatchOptions>,
   put: { ...EXPIRY, ...CONDITION, ifExists: "flag", ...WRITE, ...COMMENT } satisfies Schema<PutOptions>,
   touch: { ...CONDITION, ...WRITE } satisfies Schema<TouchOptions>,
-  delete: { ...NO_EXPIRY, ...CONDITION, ...WRITE, ...COMMENT } satisfies Schema<DeleteOptions>,
-  deleteRange: { ...NO_READ, ...NO_EXPIRY, ...BOUNDS, all: "flag", ...CALL, ...COMMENT } satisfies Schema<DeleteRangeOptions>,
-  batchPut: { ttl: "other", ...WRITE, perShard: "flag", ...COMMENT } satisfies Schema<BatchPutOptions>,
+  delete: { ...CONDITION, ...WRITE, ...COMMENT } satisfies Schema<DeleteOptions>,
+  deleteRange: { ...BOUNDS, all: "flag", ...CALL, ...COMMENT } satisfies Schema<DeleteRangeOptions>,
+  batchPut: { ttl: "other", perShard: "flag", ...WRITE, ...COMMENT } satisfies Schema<BatchPutOptions>,
   txn: { when: "list", do: "list", otherwise: "list", ...WRITE, ...COMMENT } satisfies Schema<TxnOptions>,
   scan: SCAN,
   range: { ...SCAN, pageSize: "other" } satisfies Schema<RangeOptions>,
   listFolder: { delimiter: "other", ...SCAN, pageSize: "other" } satisfies Schema<ListFolderOptions>,
-  count: { ...NO_READ, ...BOUNDS, filter: "list", ...READ } satisfies Schema<CountOptions>,
-  query: { ...ONE_PAGE, pageSize: "other" } satisfies Schema<DocumentQueryOptions>,
-  queryPage: { ...ONE_PAGE, pageToken: "other" } satisfies Schema<QueryPageOptions>,
+  count: { ...BOUNDS, filter: "list", ...READ } satisfies Schema<CountOptions>,
+  query: { ...SCAN, ...PLANNING, pageSize: "other" } satisfies Schema<DocumentQueryOptions>,
+  queryPage: { ...SCAN, ...PLANNING, pageToken: "other" } satisfies Schema<QueryPageOptions>,
   queryCount: { ...BOUNDS, filter: "list", ...PLANNING, consistency: "other", ...CALL } satisfies Schema<QueryCountOptions>,
   aggregate: { ...BOUNDS, ...QUERY, groupBy: "other", ...MATCHING, consistency: "other", ...CALL } satisfies Schema<AggregateOptions>,
   createIndex: {
@@ -117,7 +95,6 @@ export const SCHEMAS = {
   campaign: CAMPAIGN,
   observe: { signal: "other" },
   watch: {
-    ...NO_WRITE,
     keys: "list",
     prefixes: "list",
     ...BOUNDS,
@@ -136,7 +113,7 @@ export const SCHEMAS = {
     timeoutMs: "other",
     signal: "other",
   } satisfies Schema<CacheOptions>,
-  bufferedPut: { ...NO_READ, ...NO_CALL, ...EXPIRY },
+  bufferedPut: EXPIRY,
   none: {},
   condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
   fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
@@ -203,10 +180,6 @@ export function checkOptions(where: string, options: unknown, schema: Readonly<R
   for (const name in values) {
     const value = values[name];
     const type = Object.hasOwn(schema, name) ? schema[name] : undefined;
-    if (type === "ignored") {
-      continue;
-    }
-
     if (type === undefined) {
       // An unset option of another method is safe to ignore, but an undefined `ifUnchanged` is a condition.
       if (value !== undefined || name === "ifUnchanged" || !ALL_OPTIONS.has(name)) {
@@ -240,7 +213,7 @@ export function typeName(value: unknown): string {
 }
 
 function unknownOption(name: string, schema: Readonly<Record<string, ValueType>>): string {
-  const allowed = Object.keys(schema).filter((option) => schema[option] !== "ignored");
+  const allowed = Object.keys(schema);
   const suggestion = closestOption(name, allowed);
   const hint = suggestion === undefined ? "." : `; did you mean "${suggestion}"?`;
   return `unknown option ${JSON.stringify(name)}${hint} Allowed options: ${allowed.join(", ") || "none"}`;

@@ -1,4 +1,4 @@
-// Tests that options which are unsafe to ignore are rejected before anything is sent.
+// Tests that unknown options, and options that do not apply, are rejected before anything is sent.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -186,7 +186,7 @@ test("batches reject arguments that would be read as something else", async () =
 });
 
 const PUT_OPTIONS = { ttl: 60, ifVersion: 3n, requestId: "r" };
-const HARMLESS: [Methods[], object][] = [
+const INAPPLICABLE: [Methods[], object][] = [
   [["get", "batchGet", "range", "scan", "watch", "stats"], { ...PUT_OPTIONS, lease: 1n, perShard: true, all: true }],
   [["put", "putText", "putRaw", "delete", "deleteRange", "batchPut", "txn", "transact", "stats"], { consistency: "stale" }],
   [["delete", "deleteRange"], { ttl: 60, perShard: true }],
@@ -194,24 +194,19 @@ const HARMLESS: [Methods[], object][] = [
   [["scan", "watch", "deleteRange"], { pageSize: 1 }],
 ];
 
-for (const [methods, options] of HARMLESS) {
+for (const [methods, options] of INAPPLICABLE) {
   for (const method of methods) {
-    test(`${method} sends the same request with ${Object.keys(options)} as without`, async (t) => {
-      const { kv, sent } = recordingClient();
-      t.after(() => kv.close());
-
-      await METHODS[method](kv, untyped({}));
-      await METHODS[method](kv, untyped(options));
-
-      assert.equal(sent.length, 2);
-      assert.deepEqual({ ...sent[1], requestId: "random" }, { ...sent[0], requestId: "random" });
+    test(`${method} rejects each of ${Object.keys(options)}`, async () => {
+      for (const [name, value] of Object.entries(options)) {
+        await assertRejected((kv) => METHODS[method](kv, untyped({ [name]: value })), new RegExp(`unknown option "${name}"`));
+      }
     });
   }
 }
 
-test("Transaction.put ignores the options of a call, but rejects a condition", async () => {
+test("Transaction.put rejects the options of a call, and a condition", async () => {
   const shared = { ttl: 60, timeoutMs: 1_000 };
-  await recordingClient().kv.transact((t) => t.put("a", 1, shared));
+  await assertRejected((kv) => kv.transact((t) => t.put("a", 1, shared)), /unknown option "timeoutMs"/);
   await assertRejected((kv) => kv.transact((t) => t.put("a", 1, PUT_OPTIONS)), /unknown option "ifVersion"/);
 });
 

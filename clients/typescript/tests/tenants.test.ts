@@ -24,7 +24,7 @@ test("a quota error is final and keeps the endpoint", async () => {
   using kv = connect(server.url, spare.url);
 
   for (const tenant of ["t/a/", ""]) {
-    await assert.rejects(kv.put("a", 1), { kind: "other", reason: "QUOTA", tenant });
+    await assert.rejects(kv.put("a", 1), { kind: "quota-exceeded", reason: "QUOTA", tenant });
   }
 
   assert.equal(await kv.put("a", 1), 7n, "a limit without a tenant is retried");
