@@ -76,7 +76,7 @@ class Fake(
         self.serving = True
         #: True if it tells the epoch with errors.
         self.refuses = False
-        #: Tells the ring: not, as an older server. How often it was asked. The epoch of this node.
+        #: The response to GetRing. How often it was asked. The epoch of this node.
         self.ring: Act = refuse("UNIMPLEMENTED")
         self.rings = 0
         self.epoch: Callable[[], int] | None = None

@@ -1,8 +1,7 @@
-"""The cluster version check, paged queries and typed errors. The conformance suite covers the calls' results."""
+"""Paged queries and typed errors. The conformance suite covers the calls' results."""
 
-import asyncio
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
@@ -10,87 +9,12 @@ import pytest
 from fake import Fake, answer, items, refuse
 
 import kvstore
-from kvstore import AsyncClient, Client, Entry, Unsupported, field
+from kvstore import Client, Entry, field
 from kvstore.v1 import kv_pb2
 
 Open = Callable[..., Any]
 Serve = Callable[..., Fake]
 ADULT = field("/age", ">=", 18)
-VERSION_3 = answer(kv_pb2.GetRingResponse(cluster_version=3))
-
-NEW_CALLS: list[Callable[[Any], object]] = [
-    lambda kv: kv.put("a", 1, lease=0),
-    lambda kv: kv.put_raw("a", b"", keep_ttl=True),
-    lambda kv: kv.get("a", pointer=""),
-    lambda kv: kv.touch("a", 1),
-    lambda kv: kv.merge_patch("a", {}),
-    lambda kv: kv.json_patch("a", []),
-    lambda kv: kv.count(),
-    lambda kv: next(kv.range(filter=[ADULT])),
-    lambda kv: next(kv.scan(fields=["/a"])),
-    lambda kv: next(kv.list_folder()),
-    lambda kv: next(kv.watch(filter=[ADULT])),
-    lambda kv: next(kv.watch(fields=["/a"])),
-    lambda kv: kv.txn(when=[kvstore.has_field("a", ADULT)]),
-    lambda kv: kv.txn(when=[kvstore.has_lease("a", 1)]),
-    lambda kv: kv.txn(do=[kvstore.add("a", ttl=1)]),
-    lambda kv: kv.txn(do=[kvstore.add("a", pointer="/n")]),
-    lambda kv: kv.txn(do=[kvstore.touch("a", None)]),
-    lambda kv: kv.txn(otherwise=[kvstore.put("a", 1, lease=1)]),
-    lambda kv: kv.grant_lease(1),
-    lambda kv: next(kv.list_leases()),
-    lambda kv: kv.lock("a"),
-]
-
-
-@pytest.mark.parametrize("version", [None, 0, 2])
-def test_old_server_receives_no_new_field(
-    open_client: Open, serve: Serve, version: int | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("kvstore._version.STARTUP_SECONDS", 0)
-    server = serve(answer(kv_pb2.PutResponse(version=7)))
-    if version is not None:
-        server.ring = answer(kv_pb2.GetRingResponse(cluster_version=version))
-    kv = open_client(server, route=False)
-    for call in NEW_CALLS:
-        with pytest.raises(Unsupported, match="kvstore cluster upgrade"):
-            call(kv)
-    assert server.requests == []
-    assert kv.put("a", 1) == 7
-    server.ring = VERSION_3
-    assert kv.put("a", 1, lease=1) == 7
-
-
-def test_check_waits_for_a_starting_node_and_caches_success(open_client: Open, serve: Serve) -> None:
-    server = serve(answer(kv_pb2.PutResponse()))
-    server.ring = lambda request, context: kv_pb2.GetRingResponse(cluster_version=server.rings + 1)
-    kv = open_client(server, route=False)
-    for _ in range(3):
-        kv.put("a", 1, keep_ttl=True)
-    assert server.rings == 2
-
-
-def test_sessions_check_the_version_without_reordering(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore._version.STARTUP_SECONDS", 0)
-    values = []
-
-    def respond(requests: Any, context: Any) -> Iterator[Any]:
-        for request in requests:
-            values.append(request.put.value)
-            yield kv_pb2.SessionResponse(id=request.id, put=kv_pb2.PutResponse())
-
-    async def run() -> None:
-        async with AsyncClient(server.endpoint, route=False) as kv, kv.session() as session:
-            errors = await asyncio.gather(*(session.put("a", 0, lease=1) for _ in range(5)), return_exceptions=True)
-            assert ({type(error) for error in errors}, server.rings) == ({Unsupported}, 2)
-            server.ring = VERSION_3
-            await asyncio.gather(session.put("a", 1, keep_ttl=True), session.put("a", 2))
-
-    server = serve(respond)
-    with Client(server.endpoint, route=False) as kv, kv.session() as session, pytest.raises(Unsupported):
-        session.put("a", 0, lease=1)
-    asyncio.run(run())
-    assert values == ["1", "2"]
 
 
 def test_queries_continue_after_empty_pages(open_client: Open, serve: Serve) -> None:
@@ -103,7 +27,6 @@ def test_queries_continue_after_empty_pages(open_client: Open, serve: Serve) -> 
         kv_pb2.RangeResponse(items=items("ca"), prefixes=["b/"]),
     ]
     server = serve(*map(answer, pages))
-    server.ring = VERSION_3
     kv = open_client(server, route=False)
     assert [entry.key for entry in kv.scan(filter=[ADULT])] == ["a"]
     assert kv.count() == 5
@@ -124,7 +47,6 @@ def test_typed_errors_resolve_an_unknown_outcome(
     open_client: Open, serve: Serve, code: str, reason: str, kind: type[Exception]
 ) -> None:
     server = serve(refuse("DEADLINE_EXCEEDED", "OUTCOME_UNKNOWN"), refuse(code, reason))
-    server.ring = VERSION_3
     with pytest.raises(kind):
         open_client(server, route=False).txn(do=[kvstore.merge_patch("a", {})])
 
@@ -152,7 +74,6 @@ def test_keep_ttl_in_transact_follows_buffered_writes(serve: Serve) -> None:
             t.put("b", 2, keep_ttl=True)
 
     server = serve(answer(kv_pb2.TxnResponse(succeeded=True)))
-    server.ring = VERSION_3
     with Client(server.endpoint, route=False) as kv:
         kv.transact(write)
     assert list(server.requests[0].operations) == [

@@ -139,7 +139,7 @@ async def lock(setup: Setup, *, campaign: bool = False) -> None:
 
 
 async def lock_grant(setup: Setup) -> None:
-    await call(setup.kv.count, prefix=setup.key)  # Completes the cluster version check.
+    await call(setup.kv.try_lock, f"{setup.key}/other")  # Fetches the default TTL.
     setup.relay.frozen = True
     await call(setup.kv.lock, setup.key)
 
@@ -297,7 +297,7 @@ def test_slow_call_is_not_cut_short(serve: Callable[..., Fake], method: str) -> 
 
     servers = [serve(respond), serve(respond)]
     for server in servers:
-        server.ring = answer(kv_pb2.GetRingResponse(cluster_version=3))
+        server.ring = answer(kv_pb2.GetRingResponse())
 
     for kind in (Client, AsyncClient):
         asyncio.run(scenario(kind))

@@ -1,15 +1,14 @@
 """Key history, rollbacks and comments."""
 
-import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from fake import Act, Fake, answer, refuse
+from fake import Fake, answer, refuse
 
 import kvstore
-from kvstore import AsyncClient, Client, KvError, QuotaExceeded, Unsupported, VersionMismatch
+from kvstore import Client, KvError, QuotaExceeded, VersionMismatch
 from kvstore.v1 import kv_pb2
 
 Open = Callable[..., Any]
@@ -18,58 +17,8 @@ Serve = Callable[..., Fake]
 NOW = datetime.now(UTC)
 
 
-@pytest.fixture
-def cluster(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> Serve:
-    """Starts a fake with a cluster version."""
-    monkeypatch.setattr("kvstore._version.STARTUP_SECONDS", 0)
-
-    def start(version: int, *acts: Act) -> Fake:
-        server = serve(*acts)
-        server.ring = answer(kv_pb2.GetRingResponse(cluster_version=version))
-        return server
-
-    return start
-
-
-def test_old_cluster_receives_no_comment(open_client: Open, cluster: Serve) -> None:
-    server = cluster(5, answer(kv_pb2.PutResponse()))
-    kv = open_client(server, route=False)
-    kv.put("a", 1, keep_ttl=True)  # A successful check for a lower version must not count.
-
-    calls: list[Callable[[], object]] = [
-        lambda: kv.put("a", 1, comment="why"),
-        lambda: kv.merge_patch("a", {}, comment="why"),
-        lambda: kv.delete("a", comment="why"),
-        lambda: kv.delete_range(prefix="a", comment="why"),
-        lambda: kv.batch_put({"a": 1}, comment="why"),
-        lambda: kv.txn(do=[kvstore.delete("a")], comment="why"),
-        lambda: next(kv.history("a")),
-    ]
-    for call in calls:
-        with pytest.raises(Unsupported, match="cluster version 6"):
-            call()
-    assert len(server.requests) == 1
-
-
-def test_unsupported_comment_fails_only_its_session_operation(cluster: Serve) -> None:
-    def respond(requests: Any, context: Any) -> Iterator[Any]:
-        for request in requests:
-            yield kv_pb2.SessionResponse(id=request.id, put=kv_pb2.PutResponse())
-
-    async def run() -> None:
-        async with AsyncClient(server.endpoint, route=False) as kv, kv.session() as session:
-            puts = [session.put("a", 1, comment="why"), session.put("a", 2, keep_ttl=True)]
-            results = await asyncio.gather(*puts, return_exceptions=True)
-            assert list(map(type, results)) == [Unsupported, int]
-
-    server = cluster(5, respond)
-    asyncio.run(run())
-    with Client(server.endpoint, route=False) as kv, kv.session() as session, pytest.raises(Unsupported):
-        session.put("a", 1, comment="why")
-
-
-def test_unsafe_arguments_are_rejected(open_client: Open, cluster: Serve) -> None:
-    kv = open_client(cluster(6), route=False)
+def test_unsafe_arguments_are_rejected(open_client: Open, serve: Serve) -> None:
+    kv = open_client(serve(), route=False)
 
     with pytest.raises(TypeError, match="needs if_unchanged or if_version"):
         kv.rollback("a", 1)
@@ -85,47 +34,29 @@ def test_unsafe_arguments_are_rejected(open_client: Open, cluster: Serve) -> Non
         kv.purge_history_prefix("")
 
 
-def test_version_6_receives_no_newer_request(open_client: Open, cluster: Serve) -> None:
-    server = cluster(6)
-    kv = open_client(server, route=False)
-
-    calls: list[Callable[[], object]] = [
-        lambda: kv.enable_history(pattern="*/"),
-        lambda: kv.enable_history("a", keep=1, grace=60),
-        lambda: kv.disable_history(pattern="*/"),
-        lambda: kv.get_at("a", NOW),
-        lambda: next(kv.range_at("a", NOW)),
-        lambda: kv.purge_history_prefix("a"),
-    ]
-    for call in calls:
-        with pytest.raises(Unsupported, match="cluster version 7"):
-            call()
-    assert not server.requests
-
-
 def test_enable_waits_for_a_pattern_and_logs_the_warning(
-    open_client: Open, cluster: Serve, caplog: pytest.LogCaptureFixture
+    open_client: Open, serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
     ready = kv_pb2.HistoryPolicy(prefix="*/", pattern="*/", ready=True)
     enabled = kv_pb2.EnableHistoryResponse(warning="a probable mistake")
-    server = cluster(7, answer(enabled), answer(kv_pb2.ListHistoryPoliciesResponse(policies=[ready])))
+    server = serve(answer(enabled), answer(kv_pb2.ListHistoryPoliciesResponse(policies=[ready])))
 
     assert open_client(server, route=False).enable_history(pattern="*/").pattern == "*/"
     assert "a probable mistake" in caplog.text
 
 
-def test_prefix_purge_adds_up_its_pages(open_client: Open, cluster: Serve) -> None:
+def test_prefix_purge_adds_up_its_pages(open_client: Open, serve: Serve) -> None:
     pages = [kv_pb2.PurgeHistoryResponse(purged=2, next_page_token="1"), kv_pb2.PurgeHistoryResponse(purged=3)]
-    server = cluster(7, *map(answer, pages))
+    server = serve(*map(answer, pages))
 
     assert open_client(server, route=False).purge_history_prefix("", all=True) == 5
     assert [(each.HasField("prefix"), each.page_token) for each in server.requests] == [(True, ""), (True, "1")]
 
 
-def test_apply_passes_on_the_ttl_of_each_step(open_client: Open, cluster: Serve) -> None:
+def test_apply_passes_on_the_ttl_of_each_step(open_client: Open, serve: Serve) -> None:
     steps = [kv_pb2.RollbackStep(key=str(ttl), to_version=1, if_version=2, ttl=ttl) for ttl in (None, 0, 60)]
     first = kv_pb2.PlanRollbackResponse(steps=steps, approximate=True, next_page_token="1")
-    server = cluster(7, answer(first), answer(kv_pb2.PlanRollbackResponse()), answer(kv_pb2.RollbackResponse()))
+    server = serve(answer(first), answer(kv_pb2.PlanRollbackResponse()), answer(kv_pb2.RollbackResponse()))
     kv = open_client(server, route=False)
 
     plan = kv.plan_rollback("", NOW)
@@ -141,11 +72,11 @@ def test_apply_passes_on_the_ttl_of_each_step(open_client: Open, cluster: Serve)
     ids=["freed", "nothing applied", "never freed"],
 )
 def test_apply_defers_pages_over_quota(
-    open_client: Open, cluster: Serve, monkeypatch: pytest.MonkeyPatch, outcomes: str, sent: str, restored: str | None
+    open_client: Open, serve: Serve, monkeypatch: pytest.MonkeyPatch, outcomes: str, sent: str, restored: str | None
 ) -> None:
     monkeypatch.setattr("kvstore._rollback.QUOTA_RETRY_SECONDS", 0)
     acts = {"+": answer(kv_pb2.RollbackResponse()), "-": refuse("RESOURCE_EXHAUSTED", "QUOTA", tenant="")}
-    server = cluster(7, *(acts[each] for each in outcomes))
+    server = serve(*(acts[each] for each in outcomes))
     kv = open_client(server, route=False)
     pages = tuple((kvstore.RollbackStep(key=key, to_version=1, if_version=2),) for key in "ab")
     plan = kvstore.RollbackPlan(pages=pages, unreachable_keys=(), leased_keys=())
@@ -161,20 +92,19 @@ def test_apply_defers_pages_over_quota(
     assert len({each.request_id for each in server.requests}) == len(sent)
 
 
-def test_enable_waits_for_its_policy(open_client: Open, cluster: Serve) -> None:
+def test_enable_waits_for_its_policy(open_client: Open, serve: Serve) -> None:
     other = kv_pb2.HistoryPolicy(prefix="o/", ready=True)
     states = [kv_pb2.HistoryPolicy(prefix="p/", ready=ready) for ready in (False, True)]
     polls = [answer(kv_pb2.ListHistoryPoliciesResponse(policies=[other, state])) for state in states]
-    server = cluster(6, answer(kv_pb2.EnableHistoryResponse(policy=states[0])), *polls)
+    server = serve(answer(kv_pb2.EnableHistoryResponse(policy=states[0])), *polls)
 
     assert open_client(server, route=False).enable_history("p/").ready
     assert len(server.requests) == 3
 
 
-def test_apply_retries_a_page_and_reports_its_progress(open_client: Open, cluster: Serve) -> None:
+def test_apply_retries_a_page_and_reports_its_progress(open_client: Open, serve: Serve) -> None:
     steps = [kv_pb2.RollbackStep(key=key, to_version=0, if_version=1) for key in "abd"]
-    server = cluster(
-        6,
+    server = serve(
         answer(kv_pb2.PlanRollbackResponse(steps=steps[:2], next_page_token="1")),
         answer(kv_pb2.PlanRollbackResponse(unreachable_keys=["c"], next_page_token="2")),
         answer(kv_pb2.PlanRollbackResponse(steps=steps[2:])),
@@ -196,8 +126,8 @@ def test_apply_retries_a_page_and_reports_its_progress(open_client: Open, cluste
     assert raised.value.metadata["restored"] == "2"
 
 
-def test_plan_is_bounded(open_client: Open, cluster: Serve) -> None:
-    server = cluster(6, answer(kv_pb2.PlanRollbackResponse(leased_keys=["a"] * 30_000, next_page_token="1")))
+def test_plan_is_bounded(open_client: Open, serve: Serve) -> None:
+    server = serve(answer(kv_pb2.PlanRollbackResponse(leased_keys=["a"] * 30_000, next_page_token="1")))
 
     with pytest.raises(KvError, match="more than 100000 keys"):
         open_client(server, route=False).plan_rollback("", NOW)

@@ -62,7 +62,7 @@ def lease_server(serve: Serve, **scripts: list[Act]) -> Fake:
         return (script.pop(0) if len(script) > 1 else script[0])(request, context)
 
     server = serve(dispatch)
-    server.ring = answer(kv_pb2.GetRingResponse(cluster_version=3))
+    server.ring = answer(kv_pb2.GetRingResponse())
     return server
 
 
@@ -273,7 +273,7 @@ async def until(condition: Callable[[], object]) -> None:
 def test_default_ttl_comes_from_the_cluster(run: Run, serve: Serve, header: str | None, ttl: int) -> None:
     def ring(request: Any, context: Any) -> Any:
         context.send_initial_metadata([] if header is None else [("kvstore-lock-ttl", header)])
-        return kv_pb2.GetRingResponse(cluster_version=3)
+        return kv_pb2.GetRingResponse()
 
     async def scenario(kv: Any) -> None:
         await call(kv.lock, "a")

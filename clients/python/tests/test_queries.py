@@ -64,7 +64,7 @@ def test_missing_index_error_has_the_command(serve: Serve, open_client: Open) ->
     assert raised.value.metadata == {"command": "kvstore index create i"}
 
 
-def test_old_node_is_unsupported(serve: Serve, open_client: Open) -> None:
+def test_unimplemented_method_is_unsupported(serve: Serve, open_client: Open) -> None:
     kv = open_client(serve(refuse("UNIMPLEMENTED")))
     calls: list[Callable[[], object]] = [
         lambda: list(kv.query()),
@@ -76,25 +76,8 @@ def test_old_node_is_unsupported(serve: Serve, open_client: Open) -> None:
         lambda: kv.drop_index("i"),
     ]
     for call in calls:
-        with pytest.raises(Unsupported, match="cluster version 4"):
+        with pytest.raises(Unsupported):
             call()
-
-
-@pytest.mark.parametrize("option", [{"sort": ["-/a"]}, {"ignore_case": ["/a"]}, {"index": "i"}])
-def test_page_of_a_node_that_ignores_an_option_is_rejected(
-    serve: Serve, open_client: Open, option: dict[str, Any]
-) -> None:
-    current = answer(kv_pb2.QueryResponse(next_page_token="1", query_version=2))
-    server = serve(current, page("b"))
-    kv = open_client(server)
-
-    with pytest.raises(Unsupported, match="cluster version 5"):
-        list(kv.query(**option))
-    assert len(server.requests) == 2
-
-    for method in (kv.query_page, kv.query_count, kv.explain):
-        with pytest.raises(Unsupported, match="cluster version 5"):
-            method(**option)
 
 
 def test_statistics_are_optional_and_do_not_affect_equality(serve: Serve, open_client: Open) -> None:

@@ -9,16 +9,11 @@ from typing import Any
 import pytest
 from fake import Fake, answer, refuse
 
-from kvstore import OutcomeUnknown, QuotaExceeded, Unsupported, as_time, descending, field, field_contains_any
+from kvstore import OutcomeUnknown, QuotaExceeded, as_time, descending, field
 from kvstore.v1 import kv_pb2
 
 Serve = Callable[..., Fake]
 Open = Callable[..., Any]
-
-
-def with_version(version: int, server: Fake) -> Fake:
-    server.ring = answer(kv_pb2.GetRingResponse(cluster_version=version))
-    return server
 
 
 def test_quota_error_is_final_and_keeps_the_endpoint(serve: Serve, open_client: Open) -> None:
@@ -42,29 +37,12 @@ def test_partial_write_over_a_quota_is_final(serve: Serve, open_client: Open) ->
         kv.put("a", 1)
 
 
-def test_requests_never_reach_an_old_cluster(serve: Serve, open_client: Open, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore._version.STARTUP_SECONDS", 0.0)
-    server = with_version(5, serve(refuse("INTERNAL", "INTERNAL")))
-    kv = open_client(server, route=False)
-
-    for call in (
-        partial(kv.query_count, as_time=["/a"]),
-        partial(kv.query_count, filter=[field_contains_any("/a", [1])]),
-        partial(kv.create_index, "i", pattern="*/", fields=["/a"]),
-        kv.aggregate,
-    ):
-        with pytest.raises(Unsupported, match="cluster version 6"):
-            call()
-    assert not server.requests
-
-
-def test_time_query_encodes_its_operand_and_checks_every_page(serve: Serve, open_client: Open) -> None:
-    current = answer(kv_pb2.QueryResponse(query_version=3, next_page_token="more"))
-    server = with_version(6, serve(current, answer(kv_pb2.QueryResponse(query_version=2))))
+def test_time_query_encodes_its_operand(serve: Serve, open_client: Open) -> None:
+    current = answer(kv_pb2.QueryResponse(next_page_token="more"))
+    server = serve(current, answer(kv_pb2.QueryResponse()))
     before = field("/a", "<", datetime(2026, 3, 1, 9, tzinfo=UTC))
 
-    with pytest.raises(Unsupported, match="as_time"):
-        open_client(server, route=False).query_count(filter=[before], as_time=["/a"])
+    open_client(server, route=False).query_count(filter=[before], as_time=["/a"])
     assert server.requests[1].filter[0].less == '"2026-03-01T09:00:00.000000Z"'
 
 
@@ -72,7 +50,7 @@ def test_aggregate_follows_tokens_and_keeps_every_digit(serve: Serve, open_clien
     exact = "1234567890" * 4 + ".01"
     last = kv_pb2.AggregateResponse()
     last.groups.add(value="0.1").fields.add(pointer="/a", sum=exact)
-    server = with_version(6, serve(answer(kv_pb2.AggregateResponse(next_page_token="more")), answer(last)))
+    server = serve(answer(kv_pb2.AggregateResponse(next_page_token="more")), answer(last))
 
     (group,) = open_client(server, route=False).aggregate(fields=["/a"], group_by="/rate")
 

@@ -47,7 +47,7 @@ def test_start_failures_name_the_cause(tmp_path, monkeypatch):
         Server({"kvstore.no-such-setting": 1})
     with pytest.raises(RuntimeError, match=r"cannot run .*missing.*set KVSTORE"):
         Server(binary=tmp_path / "missing")
-    with pytest.raises(RuntimeError, match=r"0\.6\.0 or later"):
+    with pytest.raises(RuntimeError, match=r"unrecognized subcommand\nset KVSTORE"):
         Server(binary=script(tmp_path, "echo unrecognized subcommand >&2; exit 2"))
 
     monkeypatch.setattr("kvstore.testing._START_SECONDS", 0.05)

@@ -192,7 +192,7 @@ def test_watch_leaves_a_silent_node(
     released.set()
 
 
-def test_silence_limit_adapts_to_slow_links_and_older_nodes() -> None:
+def test_silence_limit_adapts_to_slow_links() -> None:
     watching = Watching((), None, None, None, None, False, False, False)
 
     def limit_after(*messages: kv_pb2.WatchResponse) -> float:
@@ -201,10 +201,10 @@ def test_silence_limit_adapts_to_slow_links_and_older_nodes() -> None:
             list(watching.received(each))
         return watching.silence
 
-    assert limit_after(message(token="t")) == 90
     assert limit_after(message(), message(token="t")) == 10
     watching.timed_out()
     assert limit_after(message(), message("a=1")) == 20
+    assert limit_after(message(token="t")) == 10
 
 
 def waiting(began: threading.Event, ended: threading.Event) -> Act:

@@ -70,7 +70,7 @@ class AggregatePages:
 
     def page(self) -> Operation[list[AggregateGroup]]:
         """Reads the next page."""
-        return _read("aggregate", self._request, self._decode, _lower_bound(self._request), needs_v6=True)
+        return _read("aggregate", self._request, self._decode, _lower_bound(self._request))
 
     def _decode(self, response: kv_pb2.AggregateResponse) -> list[AggregateGroup]:
         self._request.page_token = response.next_page_token

@@ -17,7 +17,7 @@ from kvstore.errors import KvError, QuotaExceeded
 
 
 class AsyncHistoryMethods:
-    """Manages history policies, reads past versions, and rolls keys back. Needs cluster version 6."""
+    """Manages history policies, reads past versions, and rolls keys back."""
 
     _timeout: float
 
@@ -43,13 +43,12 @@ class AsyncHistoryMethods:
         It waits until the existing values are recorded. An omitted limit keeps the policy's current value. The server's
         warning about a probable mistake, such as a "*" in `prefix`, is logged.
 
-        pattern: replaces `prefix`. A segment "*" stands for any one segment, as in "tenants/*/config/". Needs cluster
-        version 7.
+        pattern: replaces `prefix`. A segment "*" stands for any one segment, as in "tenants/*/config/".
         delimiter: the character that ends a segment of the pattern. Defaults to "/".
         versions: the number of versions to keep for each key, from 2 to 250. Defaults to 20.
         keep: how long to keep a replaced or deleted version, in seconds or as a `timedelta`. Defaults to 90 days.
         grace: how long to delay a lower limit, so that another call can raise it again without a loss. By default, a
-        lower limit deletes versions at once. Needs cluster version 7.
+        lower limit deletes versions at once.
         timeout: the time limit in seconds, including the wait, which is otherwise unlimited.
         """
         build = BuildWait("policy", key_history.policy_name(prefix, pattern), timeout)
@@ -112,7 +111,7 @@ class AsyncHistoryMethods:
         return await self._run(key_history.get_version(key, version), timeout)
 
     async def get_at(self, key: str, at: datetime, *, timeout: float | None = None) -> Entry | None:
-        """Reads a key as it was at a past time. Returns `None` if it did not exist. Needs cluster version 7.
+        """Reads a key as it was at a past time. Returns `None` if it did not exist.
 
         The entry's `ttl` is the full lifetime that the key had then, and not the time that was left.
         """
@@ -207,12 +206,12 @@ class AsyncHistoryMethods:
     async def purge_history(self, key: str, *, timeout: float | None = None) -> int:
         """Deletes the past versions of a key, and returns their number. Needs the admin permission.
 
-        From cluster version 7, a deleted key loses its entire history.
+        A deleted key loses its entire history.
         """
         return await self._run(key_history.purge(key), timeout)
 
     async def purge_history_prefix(self, prefix: str, *, all: bool = False, timeout: float | None = None) -> int:
-        """Like `purge_history`, for all keys under a prefix. Needs cluster version 7.
+        """Like `purge_history`, for all keys under a prefix.
 
         The purge is not atomic, so repeat it after an error. `timeout` applies to each page.
 

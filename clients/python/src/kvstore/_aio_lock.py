@@ -12,7 +12,7 @@ from kvstore import _green as green
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import AsyncLease
 from kvstore._locking import CLEANUP_SECONDS, POLL_SECONDS, Acquisition, HolderTracker
-from kvstore._operations import Entry
+from kvstore._operations import GET_RING, Entry
 from kvstore._revocation import watch_in_task
 from kvstore._txn import has_version
 from kvstore.errors import KvError, VersionMismatch
@@ -93,7 +93,8 @@ async def acquire(client: AsyncClient, acquisition: Acquisition) -> AsyncLock:
     """Acquires a lock. Raises `VersionMismatch` if the lock is held and the acquisition does not wait."""
     while True:
         try:
-            await client._check_version(acquisition.call_timeout())
+            if not client._endpoints.lock_ttl:
+                await client._run(GET_RING, acquisition.call_timeout())
             lease = await client.lease(acquisition.ttl, timeout=acquisition.call_timeout())
             try:
                 acquisition.established = True

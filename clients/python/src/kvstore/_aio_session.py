@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +15,7 @@ from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
 from kvstore._loops import check_loop
 from kvstore._operations import Operation
 from kvstore._renewal import Handover
-from kvstore._session import broken, lost, refusal, request, result, unchecked
+from kvstore._session import broken, lost, refusal, request, result
 from kvstore._streams import Slot
 from kvstore.errors import KvError
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
@@ -40,7 +40,6 @@ class AsyncSession(AsyncSessionOperations):
         on_broken: Callable[[KvError], None],
         headers: Headers = (),
         on_ended: Callable[[], None] = lambda: None,
-        check_version: Callable[..., Awaitable[object]] = unchecked,
         timeout: float = PROBE_MAX_SECONDS,
         slot: Slot[Any] | None = None,
     ) -> None:
@@ -48,11 +47,6 @@ class AsyncSession(AsyncSessionOperations):
         self._headers = headers
         self._timeout = timeout
         self._handover = Handover(slot)
-        self._check_version = check_version
-        #: A FIFO lock that keeps later operations behind an operation that waits for the version check.
-        self._order = asyncio.Lock()
-        #: The last failed check, by the required version, because a cluster may pass only a lower one.
-        self._check_errors: dict[int, KvError] = {}
         self._window = asyncio.Semaphore(window)
         self._outgoing: asyncio.Queue[SessionRequest | None] = asyncio.Queue()
         self._in_flight: dict[int, tuple[Operation[Any], asyncio.Future[Any]]] = {}
@@ -93,8 +87,7 @@ class AsyncSession(AsyncSessionOperations):
         """Waits for all responses and closes the stream. Raises the stream's error, if any."""
         if not self._reader.done():
             check_loop(self._reader.get_loop(), "session")
-        async with self._order:
-            self._half_close()
+        self._half_close()
         await self._reader
         # The end of an idle stream with a replaced certificate is not an error.
         if self._broken is not None and not self._handover.is_due():
@@ -102,7 +95,6 @@ class AsyncSession(AsyncSessionOperations):
 
     async def _run[T](self, operation: Operation[T]) -> T:
         check_loop(self._reader.get_loop(), "session")
-        await self._admit(operation)
         await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
         if not self._closed and self._handover.is_due():
             self._begin_handover()
@@ -114,25 +106,6 @@ class AsyncSession(AsyncSessionOperations):
         self._in_flight[self._started] = (operation, future)
         self._outgoing.put_nowait(request(self._started, operation))
         return await future
-
-    async def _admit(self, operation: Operation[Any]) -> None:
-        """Runs the cluster version check if the operation needs it, without reordering operations."""
-        required = operation.required_version
-        earlier_error = self._check_errors.get(required)
-        async with self._order:
-            if not required:
-                return
-
-            # Queued operations share a failed check, because repeating it would take seconds for each of them.
-            last_error = self._check_errors.get(required)
-            if last_error is not None and last_error is not earlier_error:
-                raise last_error.with_traceback(None)
-
-            try:
-                await self._check_version(required=required)
-            except KvError as error:
-                self._check_errors[required] = error
-                raise
 
     def _begin_handover(self) -> None:
         self._handover.last_sent = self._started

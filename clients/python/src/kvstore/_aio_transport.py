@@ -15,13 +15,12 @@ from kvstore._channels import Stub
 from kvstore._fork import FORKS
 from kvstore._hedging import Superseded, Wait
 from kvstore._locking import advertised_ttl
-from kvstore._operations import Entry, Operation, Pages, Walk
+from kvstore._operations import GET_RING, Entry, Operation, Pages, Walk
 from kvstore._pipeline import RESPONSES, LoopPipeline, PipelinedError, is_instrumented, response_of
 from kvstore._retry import Attempts
-from kvstore._version import CLUSTER_VERSION
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import LoopWatchdog
-from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
+from kvstore.errors import DeadlineExceeded, from_rpc, from_transport, metadata_of
 from kvstore.v1.kv_pb2 import ScanRequest
 
 if TYPE_CHECKING:
@@ -39,8 +38,8 @@ Interceptor = grpc.aio.ClientInterceptor
 
 async def retry[T](client: AsyncClient, operation: Operation[T], timeout: float | None, spread: bool) -> T:
     """Sends a unary call until it succeeds or the retry policy gives up."""
-    # Only the version check is so cheap that a slow response suggests a frozen node.
-    failover = operation is CLUSTER_VERSION
+    # Only GetRing is so cheap that a slow response suggests a frozen node.
+    failover = operation is GET_RING
     attempts = Attempts(
         client._timeout if timeout is None else timeout, endpoints=len(client._endpoints), failover=failover
     )
@@ -128,7 +127,7 @@ async def _unary(client: AsyncClient, wait: Wait, limit: float) -> tuple[Any, An
 
     metadata = await call.initial_metadata()
     client._endpoints.heard(metadata)
-    if operation is CLUSTER_VERSION:
+    if operation is GET_RING:
         client._endpoints.lock_ttl = advertised_ttl(metadata)
     return answer, metadata
 
@@ -150,8 +149,6 @@ async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncG
     """Yields the entries of a scan, and resumes its stream after a failure."""
     wait = client._timeout if timeout is None else timeout
     attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
-    if walk.needs_v3:
-        await client._check_version(wait)
     while True:
         number, slot = client._stream_slot()
         operation = walk.stream()
@@ -196,13 +193,6 @@ async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncG
 
 async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Change]:
     """Yields the changes of a watch, and resumes its stream after a failure."""
-    if watching.needs_v3:
-        try:
-            await client._check_version(watching.timeout)
-        except KvError, RuntimeError:
-            if client._endpoints.closed:
-                return
-            raise
     watching.begins(len(client._endpoints), client._timeout)
     while True:
         timeout = watching.time_left()

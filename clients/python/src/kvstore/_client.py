@@ -24,19 +24,7 @@ from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
 from kvstore._locking import Acquisition
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange, OnInvalid
-from kvstore._operations import (
-    DOCUMENTS_VERSION,
-    UNSET,
-    Consistency,
-    CountPages,
-    Entry,
-    FolderPages,
-    Operation,
-    Pages,
-    Stats,
-    Unset,
-    Walk,
-)
+from kvstore._operations import UNSET, Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Unset, Walk
 from kvstore._queries import IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
 from kvstore._readiness import BuildWait
 from kvstore._routing import ThreadRouter
@@ -46,7 +34,6 @@ from kvstore._streams import Slot, StreamPool
 from kvstore._transact import Runs, Transaction
 from kvstore._transport import Interceptor
 from kvstore._txn import TxnResult, txn
-from kvstore._version import CLUSTER_VERSION, VersionCheck
 from kvstore._watch import Change, Watching
 from kvstore.errors import KvError, VersionMismatch
 from kvstore.v1.kv_pb2 import Condition, FieldTest, MembershipTest
@@ -107,8 +94,6 @@ class Client(HistoryMethods):
             has_own_ca=root_certificates is not None,
         )
         self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
-        #: The result of the last successful version check, or 0.
-        self._cluster_version = 0
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
         if root_certificates is not None and not self._endpoints.secure:
@@ -563,17 +548,14 @@ class Client(HistoryMethods):
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> Generator[Entry]:
-        """Like `range`, but can also order by fields and test membership. Needs cluster version 4.
+        """Like `range`, but can also order by fields and test membership.
 
         filter: field tests, and the membership tests `field_contains`, `field_contains_any` and `field_one_of`.
         order_by: order by the part at this JSON Pointer, and then by key. Without a suitable index, it raises a
         `KvError` with code FAILED_PRECONDITION, whose `metadata` has the `command` that creates the index, or the name
         of the `index` that is still building.
         as_time: the JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An operand is
-        such a string, or a `datetime` with a time zone. Needs cluster version 6.
-
-        These options need cluster version 5:
-
+        such a string, or a `datetime` with a time zone.
         sort: like `order_by`, which it excludes, but with up to four fields, such as `["-/total", "/name"]`, where "-"
         means descending. Ties are in key order, in the direction of the last field.
         ignore_case: the JSON Pointers whose strings the tests and the ordering compare case-folded.
@@ -690,7 +672,7 @@ class Client(HistoryMethods):
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> list[AggregateGroup]:
-        """Counts and totals the documents that `query` would return. Needs cluster version 6.
+        """Counts and totals the documents that `query` would return.
 
         fields: up to eight JSON Pointers, whose sum, minimum, maximum and average to compute.
         group_by: return one group for each value at this JSON Pointer, in the order of the values. Without it, there
@@ -771,8 +753,8 @@ class Client(HistoryMethods):
         a probable mistake, such as a "*" in `prefix`, goes to the logger "kvstore".
 
         pattern: replaces `prefix` and `segments`. A segment "*" stands for any one segment, as in "tenants/*/orders/",
-        and the index serves ranges within one matching prefix. Needs cluster version 6.
-        fields: one to four JSON Pointers or, with cluster version 5, results of `descending`, `nocase` and `each`.
+        and the index serves ranges within one matching prefix.
+        fields: one to four JSON Pointers or results of `descending`, `nocase` and `each`.
         segments, delimiter: partition the index by this many leading key segments, each of which ends with
         `delimiter` ("/" by default). The index then serves only ranges within one partition.
         wait: with false, return while the index is still building.
@@ -890,8 +872,6 @@ class Client(HistoryMethods):
     def lease(self, ttl: Ttl, *, timeout: float | None = None) -> Lease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
         seconds = arguments.required_ttl(ttl)
-        # Check first, so that waiting for a node that has just started does not use up the TTL.
-        timeout = self._check_version(timeout)
         sent = time.monotonic()
         return Lease(self, self.grant_lease(seconds, timeout=timeout), seconds, sent)
 
@@ -932,7 +912,6 @@ class Client(HistoryMethods):
             lambda error: self._endpoints.failed(number, error),
             self._endpoints.headers,
             slot.release,
-            self._check_version,
             self._timeout,
             slot,
         )
@@ -948,20 +927,7 @@ class Client(HistoryMethods):
     def _call_timeout(self, timeout: float | None) -> float:
         return self._timeout if timeout is None else arguments.timeout(timeout)
 
-    def _check_version(self, timeout: float | None = None, required: int = DOCUMENTS_VERSION) -> float | None:
-        """Raises `Unsupported` if the cluster version is too low. Returns the rest of the call's timeout."""
-        if self._cluster_version >= required:
-            return timeout
-        check = VersionCheck(self._call_timeout(timeout), required)
-        while (version := self._run(CLUSTER_VERSION, check.time_left())) < required:
-            time.sleep(check.wait_after(version))
-        self._cluster_version = version
-        return check.time_left()
-
     def _run[T](self, operation: Operation[T], timeout: float | None) -> T:
-        if required := operation.required_version:
-            timeout = self._check_version(timeout, required)
-
         token = object()
         try:
             return transport.retry(self, operation, timeout, self._endpoints.begin_call(operation, token))

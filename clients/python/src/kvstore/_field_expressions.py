@@ -20,7 +20,7 @@ def nocase(field: str) -> str:
 
 
 def as_time(field: str) -> str:
-    """Indexes RFC 3339 strings as instants, for queries with the option `as_time`. Needs cluster version 6.
+    """Indexes RFC 3339 strings as instants, for queries with the option `as_time`.
 
     field: a JSON Pointer or a result of `each`.
     """

@@ -58,7 +58,7 @@ def field_one_of_text(pointer: str, text: str) -> MembershipTest:
 
 
 def field_contains_any(pointer: str, values: Iterable[object]) -> MembershipTest:
-    """Like `field_contains`, but the element may equal any of `values`. Needs cluster version 6."""
+    """Like `field_contains`, but the element may equal any of `values`."""
     return field_contains_any_text(pointer, _array_text(values))
 
 

@@ -19,9 +19,8 @@ import grpc
 import grpc.aio
 
 from kvstore._fork import FORKS
-from kvstore._operations import Operation
+from kvstore._operations import GET_RING, Operation
 from kvstore._retry import may_be_retried
-from kvstore._version import CLUSTER_VERSION
 from kvstore.errors import DeadlineExceeded, KvError, from_rpc
 
 if TYPE_CHECKING:
@@ -48,7 +47,7 @@ class Superseded(Exception):
 def may_hedge(operation: Operation[Any]) -> bool:
     """True if a duplicate is harmless, even if it arrives after the call has returned."""
     if not operation.write:
-        return operation is not CLUSTER_VERSION  # That call has its own failover.
+        return operation is not GET_RING  # That call has its own failover.
     return operation.name in ("renew_leases", "revoke_lease") or bool(getattr(operation.request, "request_id", ""))
 
 

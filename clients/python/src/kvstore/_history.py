@@ -50,8 +50,7 @@ class HistoryPolicy:
     delimiter: str = ""
     #: The time until which earlier, higher limits still apply; `None` outside a grace period.
     grace_until: datetime | None = None
-    #: The earliest time that `get_at` and `range_at` accept; `None` until the policy is ready, and below cluster
-    #: version 7.
+    #: The earliest time that `get_at` and `range_at` accept; `None` until the policy is ready.
     consistent_since: datetime | None = None
 
 
@@ -65,7 +64,7 @@ class KeyVersion:
     #: What the change stored, with the TTL that it had then; `None` if the change removed the key.
     entry: Entry | None
     operation: HistoryOperation
-    #: The time of the change in UTC. From cluster version 7, all changes of a transaction have one time.
+    #: The time of the change in UTC. All changes of a transaction have one time.
     time: datetime
     #: The authenticated user. Empty without authentication, and if no user made the change.
     user: str
@@ -126,8 +125,7 @@ def enable(
         keep_seconds=_seconds("keep", keep),
         grace_seconds=_seconds("grace", grace) or 0,
     )
-    needs_v7 = bool(request.pattern or request.delimiter or request.grace_seconds)
-    return Operation("enable_history", request, decode, write=True, needs_v6=True, needs_v7=needs_v7)
+    return Operation("enable_history", request, decode, write=True)
 
 
 def disable(prefix: str | None, pattern: str | None) -> Operation[bool]:
@@ -138,17 +136,13 @@ def disable(prefix: str | None, pattern: str | None) -> Operation[bool]:
         kv_pb2.DisableHistoryRequest(prefix=prefix, pattern=pattern or ""),
         lambda response: bool(response.disabled),
         write=True,
-        needs_v6=True,
-        needs_v7=pattern is not None,
     )
 
 
 def policies() -> Operation[list[HistoryPolicy]]:
     """Lists the policies."""
     request = kv_pb2.ListHistoryPoliciesRequest()
-    return Operation(
-        "list_history_policies", request, lambda response: list(map(_policy, response.policies)), needs_v6=True
-    )
+    return Operation("list_history_policies", request, lambda response: list(map(_policy, response.policies)))
 
 
 def get_version(key: str, version: int) -> Operation[KeyVersion | None]:
@@ -160,13 +154,13 @@ def get_version(key: str, version: int) -> Operation[KeyVersion | None]:
     request = kv_pb2.GetVersionRequest(
         key=arguments.text("key", key), version=arguments.number("version", version, 0, arguments.U64_MAX)
     )
-    return Operation("get_version", request, decode, missing="KEY_NOT_FOUND", needs_v6=True)
+    return Operation("get_version", request, decode, missing="KEY_NOT_FOUND")
 
 
 def purge(key: str) -> Operation[int]:
     """Purges a key's history. The result is the number of deleted versions."""
     request = kv_pb2.PurgeHistoryRequest(key=arguments.text("key", key))
-    return Operation("purge_history", request, lambda response: int(response.purged), write=True, needs_v6=True)
+    return Operation("purge_history", request, lambda response: int(response.purged), write=True)
 
 
 class PurgePages:
@@ -180,7 +174,7 @@ class PurgePages:
 
     def page(self) -> Operation[int]:
         """Purges the next keys. The result is the number of deleted versions."""
-        return Operation("purge_history", self._request, self._decode, write=True, needs_v7=True)
+        return Operation("purge_history", self._request, self._decode, write=True)
 
     def _decode(self, response: kv_pb2.PurgeHistoryResponse) -> int:
         self._request.page_token = response.next_page_token
@@ -211,7 +205,7 @@ class VersionPages:
 
     def page(self) -> Operation[list[KeyVersion]]:
         """Reads the next page."""
-        return Operation("list_versions", self._request, self._decode, needs_v6=True)
+        return Operation("list_versions", self._request, self._decode)
 
     def _decode(self, response: kv_pb2.ListVersionsResponse) -> list[KeyVersion]:
         self._request.page_token = response.next_page_token

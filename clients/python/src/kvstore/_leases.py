@@ -29,7 +29,7 @@ class LeaseInfo:
 def grant(ttl: Ttl, request_id: str | None) -> Operation[int]:
     """Creates a lease. The result is its id."""
     request = kv_pb2.GrantLeaseRequest(ttl=arguments.required_ttl(ttl), request_id=new_request_id(request_id))
-    return Operation("grant_lease", request, lambda response: int(response.id), write=True, needs_v3=True)
+    return Operation("grant_lease", request, lambda response: int(response.id), write=True)
 
 
 def renew(ids: Iterable[int]) -> Operation[list[int]]:
@@ -37,13 +37,13 @@ def renew(ids: Iterable[int]) -> Operation[list[int]]:
     request = kv_pb2.RenewLeasesRequest(
         ids=[arguments.lease_id("ids", each) for each in arguments.instances("ids", ids, int)]
     )
-    return Operation("renew_leases", request, lambda response: list(response.ended), write=True, needs_v3=True)
+    return Operation("renew_leases", request, lambda response: list(response.ended), write=True)
 
 
 def revoke(id: int) -> Operation[bool]:
     """Ends a lease. The result is whether it existed."""
     request = kv_pb2.RevokeLeaseRequest(id=arguments.lease_id("id", id))
-    return Operation("revoke_lease", request, lambda response: bool(response.revoked), write=True, needs_v3=True)
+    return Operation("revoke_lease", request, lambda response: bool(response.revoked), write=True)
 
 
 def get(id: int, keys: bool) -> Operation[LeaseInfo | None]:
@@ -55,7 +55,7 @@ def get(id: int, keys: bool) -> Operation[LeaseInfo | None]:
         return LeaseInfo(id, lease.granted_ttl, lease.ttl, lease.owner, tuple(lease.keys), lease.more_keys)
 
     request = kv_pb2.GetLeaseRequest(id=arguments.lease_id("id", id), keys=arguments.flag("keys", keys))
-    return Operation("get_lease", request, decode, missing="LEASE_NOT_FOUND", needs_v3=True)
+    return Operation("get_lease", request, decode, missing="LEASE_NOT_FOUND")
 
 
 class LeasePages:
@@ -69,7 +69,7 @@ class LeasePages:
     def page(self) -> Operation[list[LeaseInfo]]:
         """Reads the next page."""
         request = kv_pb2.ListLeasesRequest(limit=self._page_size, page_token=self._token)
-        return Operation("list_leases", request, self._decode, needs_v3=True)
+        return Operation("list_leases", request, self._decode)
 
     def _decode(self, response: kv_pb2.ListLeasesResponse) -> list[LeaseInfo]:
         self._token = response.next_page_token

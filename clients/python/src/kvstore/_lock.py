@@ -13,7 +13,7 @@ from kvstore import _green as green
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import Lease
 from kvstore._locking import CLEANUP_SECONDS, POLL_SECONDS, Acquisition, HolderTracker
-from kvstore._operations import Entry
+from kvstore._operations import GET_RING, Entry
 from kvstore._revocation import watch_in_thread
 from kvstore._txn import has_version
 from kvstore.errors import KvError, VersionMismatch
@@ -94,7 +94,8 @@ def acquire(client: Client, acquisition: Acquisition) -> Lock:
     """Acquires a lock. Raises `VersionMismatch` if the lock is held and the acquisition does not wait."""
     while True:
         try:
-            client._check_version(acquisition.call_timeout())
+            if not client._endpoints.lock_ttl:
+                client._run(GET_RING, acquisition.call_timeout())
             lease = client.lease(acquisition.ttl, timeout=acquisition.call_timeout())
             try:
                 acquisition.established = True

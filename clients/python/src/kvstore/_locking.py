@@ -85,7 +85,7 @@ class Acquisition:
 
     @property
     def ttl(self) -> int:
-        """The caller's TTL, or else the cluster's default, which is known after the cluster version check."""
+        """The caller's TTL, or else the cluster's default, which is known after the first GetRing response."""
         return self._ttl or self._client._endpoints.lock_ttl
 
     def tracker(self) -> HolderTracker:
@@ -129,7 +129,7 @@ class Acquisition:
                 return True
 
         # A cluster that has responded before may be electing a leader, which takes less than its default lock TTL.
-        reachable = self._client._cluster_version > 0 and not error._all_unreachable
+        reachable = endpoints.lock_ttl > 0 and not error._all_unreachable
         return reachable and time.monotonic() - self._started < endpoints.lock_ttl
 
 

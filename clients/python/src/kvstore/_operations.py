@@ -6,7 +6,7 @@ Clients and sessions only transport these values.
 import json
 import secrets
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum
 from functools import cache
 from typing import Any, Literal, Protocol, overload
@@ -34,13 +34,6 @@ _CONSISTENCY = {
 
 #: The replicas of a shard that may receive a call's first attempt. See `Router.spreading`.
 RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
-
-#: The cluster version of patches, filters and leases.
-DOCUMENTS_VERSION = 3
-#: The cluster version of key history, and also of key patterns, time fields, `contains_any` and aggregates.
-HISTORY_VERSION = 6
-#: The cluster version of past reads, history patterns, grace periods and prefix purges, and also of `if_exists`.
-PAST_READS_VERSION = 7
 
 #: The server's default page size, unless its operator has changed it.
 PAGE_SIZE_USUAL = 1_000
@@ -168,12 +161,6 @@ class Operation[T]:
     policy: RoutePolicy = "leader-unless-busy"
     #: The reason, or the code of an error without a reason, that is a result and not a failure.
     missing: str | None = None
-    #: True if the request may be sent only after the cluster version check.
-    needs_v3: bool = False
-    #: Like `needs_v3`, for `HISTORY_VERSION`.
-    needs_v6: bool = False
-    #: Like `needs_v3`, for `PAST_READS_VERSION`.
-    needs_v7: bool = False
 
     def with_comment(self, comment: str | None) -> Operation[T]:
         """Adds a comment for the key history to a write's request, unless the comment is `None`."""
@@ -182,7 +169,7 @@ class Operation[T]:
 
         request: Any = self.request
         request.comment = arguments.text("comment", comment)
-        return replace(self, needs_v6=True)
+        return self
 
     def with_if_exists(self, if_exists: bool) -> Operation[T]:
         """Makes a put conditional on the key's existence, if `if_exists` is true."""
@@ -191,21 +178,16 @@ class Operation[T]:
 
         request: Any = self.request
         request.if_exists = arguments.flag("if_exists", if_exists)
-        return replace(self, needs_v7=True)
-
-    @property
-    def required_version(self) -> int:
-        """The cluster version that must be checked first, or 0."""
-        if self.needs_v7:
-            return PAST_READS_VERSION
-        if self.needs_v6:
-            return HISTORY_VERSION
-        return DOCUMENTS_VERSION if self.needs_v3 else 0
+        return self
 
     @property
     def method(self) -> str:
         """The method of the generated stub."""
         return _camel_case(self.name)
+
+
+#: The call whose response header has the default lock TTL. The transport records that header.
+GET_RING: Operation[None] = Operation("get_ring", kv_pb2.GetRingRequest(), lambda _: None)
 
 
 @cache
@@ -286,12 +268,7 @@ def _put(
         **content,
         **expiry,
     )
-    return Operation("put", request, _version, write=True, key=key, needs_v3=put_needs_v3(request))
-
-
-def put_needs_v3(put: kv_pb2.PutRequest | kv_pb2.PutOperation) -> bool:
-    """True if the put has a field that an older node would ignore."""
-    return put.keep_ttl or put.HasField("lease")
+    return Operation("put", request, _version, write=True, key=key)
 
 
 def _version(response: Any) -> int:
@@ -306,7 +283,7 @@ def touch(key: str, ttl: Ttl | None, if_version: int | None, request_id: str | N
         if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
         request_id=new_request_id(request_id),
     )
-    return Operation("touch", request, _version, write=True, key=key, needs_v3=True)
+    return Operation("touch", request, _version, write=True, key=key)
 
 
 def patch(
@@ -325,7 +302,7 @@ def patch(
         request_id=new_request_id(request_id),
     )
     setattr(request, kind, arguments.text("text", text))
-    return Operation("patch", request, _version, write=True, key=key, needs_v3=True)
+    return Operation("patch", request, _version, write=True, key=key)
 
 
 def get(key: str, consistency: Consistency, pointer: str | None = None) -> Operation[Entry | None]:
@@ -335,14 +312,7 @@ def get(key: str, consistency: Consistency, pointer: str | None = None) -> Opera
         consistency=_consistency(consistency),
         pointer=arguments.optional_text("pointer", pointer),
     )
-    return _read(
-        "get",
-        request,
-        lambda answer: None if answer is None else entry(answer),
-        key,
-        missing="KEY_NOT_FOUND",
-        needs_v3=pointer is not None,
-    )
+    return _read("get", request, lambda answer: None if answer is None else entry(answer), key, missing="KEY_NOT_FOUND")
 
 
 def _read[T](
@@ -357,8 +327,6 @@ def _read[T](
     key: str | None,
     *,
     missing: str | None = None,
-    needs_v3: bool = False,
-    needs_v6: bool = False,
 ) -> Operation[T]:
     """Returns a read that is routed according to its consistency level."""
     if request.consistency == kv_pb2.CONSISTENCY_STALE:
@@ -366,9 +334,7 @@ def _read[T](
     # The leader holds the lease, and one node holds a snapshot's view for all pages.
     pinned = request.consistency in (kv_pb2.CONSISTENCY_LEASE, kv_pb2.CONSISTENCY_SNAPSHOT)
     policy: RoutePolicy = "leader" if pinned else "any-replica"
-    return Operation(
-        name, request, decode, key=key, policy=policy, missing=missing, needs_v3=needs_v3, needs_v6=needs_v6
-    )
+    return Operation(name, request, decode, key=key, policy=policy, missing=missing)
 
 
 def _lower_bound(
@@ -475,7 +441,6 @@ class Walk:
             "filter": arguments.instances("filter", filter, kv_pb2.FieldTest),
             "fields": arguments.texts("fields", fields),
         }
-        self.needs_v3 = bool(self._query["filter"] or self._query["fields"])
         #: False if a scan must read pages: a broken stream would lose its snapshot, and a filtered stream can be
         #: silent for longer than any timeout.
         self.streamable = consistency != "snapshot" and not self._query["filter"]
@@ -511,7 +476,6 @@ class Walk:
             request,
             lambda response: self._paged(decode(response), response.next_page_token),
             _lower_bound(request),
-            needs_v3=self.needs_v3 or bool(delimiter),
         )
 
     def _paged[T](self, items: list[T], token: str) -> list[T]:
@@ -584,7 +548,7 @@ class CountPages:
 
     def page(self) -> Operation[int]:
         """Counts the next page."""
-        return _read("count", self._request, self._decode, _lower_bound(self._request), needs_v3=True)
+        return _read("count", self._request, self._decode, _lower_bound(self._request))
 
     def _decode(self, response: kv_pb2.CountResponse) -> int:
         self._request.page_token = response.next_page_token

@@ -12,7 +12,7 @@ from kvstore.v1 import kv_pb2
 def get_at(key: str, at: datetime) -> Operation[Entry | None]:
     """Reads one key."""
     request = kv_pb2.ReadAtRequest(key=arguments.text("key", key), time_ms=unix_ms("at", at))
-    return Operation("read_at", request, lambda response: next(iter(_entries(response)), None), needs_v7=True)
+    return Operation("read_at", request, lambda response: next(iter(_entries(response)), None))
 
 
 class PastPages:
@@ -33,7 +33,7 @@ class PastPages:
 
     def page(self) -> Operation[list[Entry]]:
         """Reads the next page."""
-        return Operation("read_at", self._request, self._decode, needs_v7=True)
+        return Operation("read_at", self._request, self._decode)
 
     def _decode(self, response: kv_pb2.ReadAtResponse) -> list[Entry]:
         self._request.page_token = response.next_page_token

@@ -6,20 +6,11 @@ This module does no I/O and does not sleep.
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any
 
 from kvstore import _arguments as arguments
 from kvstore._operations import PAGE_SIZE_USUAL, Consistency, Entry, Operation, _consistency, _lower_bound, _read, entry
-from kvstore.errors import Unsupported
 from kvstore.v1 import kv_pb2
 from kvstore.v1.kv_pb2 import FieldTest, MembershipTest
-
-#: The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
-_QUERY_VERSION_WITH_OPTIONS = 2
-#: The first version of nodes that apply `as_time`.
-_QUERY_VERSION_WITH_TIMES = 3
-
-_UNIMPLEMENTED = "UNIMPLEMENTED"
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,54 +213,24 @@ def create_index(
         segments=arguments.whole("segments", segments) or 0,
         delimiter=arguments.optional_text("delimiter", delimiter) or "",
     )
-    decode = _supported(_created_index)
-    return Operation("create_index", request, decode, write=True, missing=_UNIMPLEMENTED, needs_v6=bool(pattern))
+    return Operation("create_index", request, _created_index, write=True)
 
 
 def list_indexes() -> Operation[list[IndexInfo]]:
     """Lists the indexes."""
-    decode = _supported(lambda response: [_index(each) for each in response.indexes])
-    return Operation("list_indexes", kv_pb2.ListIndexesRequest(), decode, missing=_UNIMPLEMENTED)
+    request = kv_pb2.ListIndexesRequest()
+    return Operation("list_indexes", request, lambda response: [_index(each) for each in response.indexes])
 
 
 def drop_index(name: str) -> Operation[bool]:
     """Drops an index. The result is whether it existed."""
     request = kv_pb2.DropIndexRequest(name=arguments.text("name", name))
-    decode = _supported(lambda response: bool(response.dropped))
-    return Operation("drop_index", request, decode, write=True, missing=_UNIMPLEMENTED)
+    return Operation("drop_index", request, lambda response: bool(response.dropped), write=True)
 
 
 def _query[T](request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse], T]) -> Operation[T]:
-    """Reads one page, and rejects it if the node ignored an option. Each page may come from a different node."""
-
-    def checked(response: kv_pb2.QueryResponse) -> T:
-        has_options = request.sort or request.ignore_case or request.index
-        if has_options and response.query_version < _QUERY_VERSION_WITH_OPTIONS:
-            raise _outdated("sort, ignore_case and index need cluster version 5, but a node runs release 0.4.0")
-        if request.as_time and response.query_version < _QUERY_VERSION_WITH_TIMES:
-            raise _outdated("as_time needs cluster version 6, but a node runs release 0.5.0 or earlier")
-        return decode(response)
-
-    needs_v6 = bool(request.as_time) or any(test.HasField("contains_any") for test in request.membership)
-    return _read(
-        "query", request, _supported(checked), _lower_bound(request), missing=_UNIMPLEMENTED, needs_v6=needs_v6
-    )
-
-
-def _supported[T](decode: Callable[[Any], T]) -> Callable[[Any], T]:
-    """Wraps a decoder so that it raises `Unsupported` after UNIMPLEMENTED, for which it receives `None`."""
-
-    def checked(response: Any) -> T:
-        if response is None:
-            raise _outdated("the node does not implement queries and indexes, which need cluster version 4")
-        return decode(response)
-
-    return checked
-
-
-def _outdated(problem: str) -> Unsupported:
-    message = f"{problem}; upgrade all nodes and run `kvstore cluster upgrade`"
-    return Unsupported(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")
+    """Reads one page."""
+    return _read("query", request, decode, _lower_bound(request))
 
 
 def _plan(response: kv_pb2.QueryResponse) -> QueryPlan:

@@ -56,7 +56,7 @@ def rollback(
 
     step = _step_message(RollbackStep(key=key, to_version=to_version, if_version=if_version, ttl=arguments.ttl(ttl)))
     request = kv_pb2.RollbackRequest(steps=[step], request_id=new_request_id(request_id))
-    return Operation("rollback", request, lambda response: int(response.versions[0]), write=True, needs_v6=True)
+    return Operation("rollback", request, lambda response: int(response.versions[0]), write=True)
 
 
 class PlanPages:
@@ -73,7 +73,7 @@ class PlanPages:
 
     def page(self) -> Operation[kv_pb2.PlanRollbackResponse]:
         """Reads the next page."""
-        return Operation("plan_rollback", self._request, lambda response: response, needs_v6=True)
+        return Operation("plan_rollback", self._request, lambda response: response)
 
     def add(self, page: kv_pb2.PlanRollbackResponse) -> None:
         """Adds a page, or raises if the plan becomes too large."""
@@ -126,7 +126,7 @@ def with_progress(error: KvError, restored: int) -> KvError:
 def page_rollback(steps: list[kv_pb2.RollbackStep]) -> Operation[int]:
     """Applies one page with a new request id. The result is the number of restored keys."""
     request = kv_pb2.RollbackRequest(steps=steps, request_id=new_request_id(None))
-    return Operation("rollback", request, lambda _: len(steps), write=True, needs_v6=True)
+    return Operation("rollback", request, lambda _: len(steps), write=True)
 
 
 def _step(message: kv_pb2.RollbackStep) -> RollbackStep:

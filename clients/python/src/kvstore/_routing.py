@@ -31,7 +31,7 @@ import xxhash
 from kvstore._endpoints import Endpoints, Headers
 from kvstore._fork import FORKS
 from kvstore._hedging import HEALTH, SERVING, Hedger, LoopHedger, ThreadHedger
-from kvstore._locking import LOCK_TTL_SECONDS, advertised_ttl
+from kvstore._locking import advertised_ttl
 from kvstore._operations import Operation
 from kvstore._pipeline import is_gathering
 from kvstore._retry import may_be_retried
@@ -129,8 +129,8 @@ class Router[C, S](Endpoints[C, S]):
         super().__init__(endpoints, connect, stub, headers, security, has_own_ca=has_own_ca)
         self._clock = clock
         self._routes = route and len({secure for _, secure in self._addresses}) == 1
-        #: The default TTL of locks, from the last GetRing response.
-        self.lock_ttl = LOCK_TTL_SECONDS
+        #: The default TTL of locks, from the last GetRing response, or 0 before the first.
+        self.lock_ttl = 0
         self._forget()
 
     def _forget(self) -> None:

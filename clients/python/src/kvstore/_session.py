@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any, NoReturn
+from typing import Any
 
 import grpc
 
@@ -21,11 +21,6 @@ from kvstore._streams import Slot
 from kvstore.errors import KvError, Unavailable, from_rpc, from_status, from_transport
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
-
-
-def unchecked(required: int = 0) -> NoReturn:
-    """Replaces the cluster version check in a session that has no client."""
-    raise RuntimeError("this operation needs a cluster version check; open the session with client.session()")
 
 
 class Session(SessionOperations):
@@ -46,7 +41,6 @@ class Session(SessionOperations):
         on_broken: Callable[[KvError], None],
         headers: Headers = (),
         on_ended: Callable[[], None] = lambda: None,
-        check_version: Callable[..., object] = unchecked,
         timeout: float = PROBE_MAX_SECONDS,
         slot: Slot[Any] | None = None,
     ) -> None:
@@ -57,7 +51,6 @@ class Session(SessionOperations):
         self._headers = headers
         self._timeout = timeout
         self._handover = Handover(slot)
-        self._check_version = check_version
         # The class is looked up here, because gevent may replace it after this module was imported.
         self._outgoing: queue.SimpleQueue[SessionRequest | None] = queue.SimpleQueue()
         # Guards the following fields, and the order of the queue.
@@ -122,8 +115,6 @@ class Session(SessionOperations):
             raise self._broken
 
     def _run[T](self, operation: Operation[T]) -> Future[T]:
-        if required := operation.required_version:
-            self._check_version(required=required)
         future: Future[T] = Future()
         # The operation cannot be cancelled once it is queued, so cancelling the future would only hide its result.
         future.set_running_or_notify_cancel()

@@ -13,10 +13,9 @@ from kvstore import _green as green
 from kvstore._channels import Stub
 from kvstore._fork import FORKS
 from kvstore._locking import advertised_ttl
-from kvstore._operations import Entry, Operation, Pages, Walk
+from kvstore._operations import GET_RING, Entry, Operation, Pages, Walk
 from kvstore._pipeline import RESPONSES, PipelinedError, ThreadPipeline, is_instrumented, response_of
 from kvstore._retry import Attempts
-from kvstore._version import CLUSTER_VERSION
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import ThreadWatchdog
 from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
@@ -43,8 +42,8 @@ def new_pipelining_stub(channel: grpc.Channel) -> KvServiceStub:
 
 def retry[T](client: Client, operation: Operation[T], timeout: float | None, spread: bool) -> T:
     """Sends a unary call until it succeeds or the retry policy gives up."""
-    # Only the version check is so cheap that a slow response suggests a frozen node.
-    failover = operation is CLUSTER_VERSION
+    # Only GetRing is so cheap that a slow response suggests a frozen node.
+    failover = operation is GET_RING
     attempts = Attempts(
         client._timeout if timeout is None else timeout, endpoints=len(client._endpoints), failover=failover
     )
@@ -121,7 +120,7 @@ def _unary(client: Client, stub: Any, operation: Operation[Any], limit: float) -
 
     metadata = call.initial_metadata()
     client._endpoints.heard(metadata)
-    if operation is CLUSTER_VERSION:
+    if operation is GET_RING:
         client._endpoints.lock_ttl = advertised_ttl(metadata)
     return answer, metadata
 
@@ -138,8 +137,6 @@ def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry]:
     """Yields the entries of a scan, and resumes its stream after a failure."""
     wait = client._timeout if timeout is None else timeout
     attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
-    if walk.needs_v3:
-        client._check_version(wait)
     while True:
         with FORKS:
             forks = FORKS.count
@@ -187,13 +184,6 @@ def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry]:
 def watch(client: Client, watching: Watching) -> Generator[Change]:
     """Yields the changes of a watch, and resumes its stream after a failure."""
     green.check_watch()
-    if watching.needs_v3:
-        try:
-            client._check_version(watching.timeout)
-        except KvError, RuntimeError:
-            if client._endpoints.closed:
-                return
-            raise
     watching.begins(len(client._endpoints), client._timeout)
     while not watching.stopped:
         timeout = watching.time_left()

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from kvstore import _arguments as arguments
 from kvstore._arguments import Ttl
-from kvstore._operations import Entry, Operation, entry, new_request_id, put_needs_v3, version_read
+from kvstore._operations import Entry, Operation, entry, new_request_id, version_read
 from kvstore.v1 import kv_pb2
 
 
@@ -187,24 +187,7 @@ def txn(
         otherwise=arguments.instances("otherwise", otherwise, kv_pb2.Operation),
         request_id=new_request_id(request_id),
     )
-    return Operation("txn", request, _result, write=True, key=_some_key(request), needs_v3=_needs_v3(request))
-
-
-def _needs_v3(request: kv_pb2.TxnRequest) -> bool:
-    """True if the request has a field that an older node does not know."""
-    return any(condition.WhichOneof("test") in ("field", "lease") for condition in request.conditions) or any(
-        map(_operation_needs_v3, (*request.operations, *request.otherwise))
-    )
-
-
-def _operation_needs_v3(operation: kv_pb2.Operation) -> bool:
-    match operation.WhichOneof("kind"):
-        case "put":
-            return put_needs_v3(operation.put)
-        case "add":
-            return operation.add.HasField("pointer") or operation.add.HasField("ttl")
-        case kind:
-            return kind in ("patch", "touch")
+    return Operation("txn", request, _result, write=True, key=_some_key(request))
 
 
 def _some_key(request: kv_pb2.TxnRequest) -> str | None:

@@ -19,7 +19,7 @@ from kvstore.v1 import kv_pb2
 
 #: A stream that sends nothing for this long is considered broken. Nodes send a heartbeat every 4 seconds.
 SILENCE_SECONDS = 10.0
-#: The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds.
+#: The limit doubles after each timeout, up to this maximum.
 SILENCE_MAX_SECONDS = 90.0
 #: More than the retries of a call take.
 BEGIN_SECONDS = 1_000.0
@@ -95,7 +95,6 @@ class Watching:
             "filter": arguments.instances("filter", filter, kv_pb2.FieldTest),
             "fields": arguments.texts("fields", fields),
         }
-        self.needs_v3 = bool(self._filter["filter"] or self._filter["fields"])
         self._deadline = deadline
         #: The timeout of the call that needs the watch, if it overrides the client's.
         self.timeout = timeout
@@ -118,8 +117,8 @@ class Watching:
         self._retries = 0
         #: True until a stream has sent something.
         self._fresh = True
-        #: True if the current stream has sent a heartbeat.
-        self._heartbeats = False
+        #: True once the current stream has sent any message, including a heartbeat.
+        self._responded = False
         #: The current silence limit. It doubles after each timeout until a token arrives, so that a large message can
         #: still pass a slow link.
         self.silence = SILENCE_SECONDS
@@ -145,8 +144,7 @@ class Watching:
 
     def limit(self) -> float:
         """Returns the seconds to wait for the next message. A healthy node sends its first message immediately."""
-        responded = self._heartbeats or not self._fresh
-        return self.silence if responded else min(self.silence, self._stall.seconds)
+        return self.silence if self._responded else min(self.silence, self._stall.seconds)
 
     def time_left(self) -> float | None:
         """Returns the seconds until the deadline, which only lock waiters have. Raises if it has passed."""
@@ -157,17 +155,15 @@ class Watching:
 
     def request(self) -> kv_pb2.WatchRequest:
         """Returns the request of the next stream."""
-        self._fresh, self._heartbeats = True, False
+        self._fresh, self._responded = True, False
         return kv_pb2.WatchRequest(**self._filter, token=self._token, state=self._state, heartbeats=True)
 
     def received(self, message: kv_pb2.WatchResponse) -> Iterator[Change]:
         """Returns the changes in `message` that have not been delivered yet."""
+        self._responded = True
         if not (message.token or message.events or message.reset):
-            self._heartbeats = True
-            return
-        if not self._heartbeats:
-            self.silence = SILENCE_MAX_SECONDS
-        elif message.token:
+            return  # A heartbeat.
+        if message.token:
             self.silence = SILENCE_SECONDS
         fresh, self._fresh = self._fresh, False
         self._begin = None

@@ -91,7 +91,7 @@ class PatchFailed(KvError):
 
 
 class Unsupported(KvError):
-    """The request was not applied because the cluster or the node is too old for it. Upgrade the cluster."""
+    """The request was not applied because the node, or a proxy in front of it, does not implement it."""
 
 
 class Overloaded(KvError):
@@ -159,6 +159,7 @@ _BY_CODE: dict[str, type[KvError]] = {
     "RESOURCE_EXHAUSTED": Overloaded,
     "UNAVAILABLE": Unavailable,
     "DEADLINE_EXCEEDED": DeadlineExceeded,
+    "UNIMPLEMENTED": Unsupported,
     "DATA_LOSS": Corruption,
     "UNAUTHENTICATED": Unauthenticated,
     "PERMISSION_DENIED": PermissionDenied,

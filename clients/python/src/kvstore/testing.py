@@ -22,7 +22,7 @@ __all__ = ["Server"]
 _START_SECONDS = 60.0
 _STOP_SECONDS = 30.0
 _LINE_MAX_BYTES = 1 << 16
-_REMEDY = "set KVSTORE to the path of a kvstore binary of release 0.6.0 or later, or put one on PATH"
+_REMEDY = "set KVSTORE to the path of a kvstore binary, or put one on PATH"
 
 
 class Server:
