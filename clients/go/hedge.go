@@ -43,7 +43,7 @@ func (c *Client) mayHedge(kind kind, request any) bool {
 
 	switch request := request.(type) {
 	case *pb.GetRingRequest:
-		return false // The version check has its own failover.
+		return false // learnLockTTL has its own failover.
 	case *pb.RenewLeasesRequest, *pb.RevokeLeaseRequest:
 		return true
 	case interface{ GetRequestId() string }:

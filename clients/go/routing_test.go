@@ -335,7 +335,7 @@ func TestWithoutARingEverythingIsAsItWas(t *testing.T) {
 	}
 	far := uint32(1 << 31)
 	for name, broken := range map[string]func(context.Context) (*pb.GetRingResponse, error){
-		"an older server":   nil,
+		"no GetRing":        nil,
 		"a refusal":         none(nil, refusal(codes.Unavailable, "NOT_SERVING")),
 		"no placements":     none(&pb.GetRingResponse{Epoch: 1, Shards: 9}, nil),
 		"no shards":         none(&pb.GetRingResponse{Epoch: 1}, nil),
