@@ -121,8 +121,6 @@ def upgrade(release: procedures.Release = procedures.LAST_RELEASE) -> None:
     procedures.prepare_release(release)
     create_cluster_secret()
     shell(f"helm install kvstore old/{CHART} --set config.kvstore.limits.watchers=12345 --wait")
-    if release == procedures.RELEASE_0_5:
-        manual.run("upgrading.md", "Upgrading from 0.5.0")
 
     with installation.checked_writes("failed upgrade", may_fail=True):
         shell(f"{UPGRADE} {INSECURE} {INVALID} --no-hooks")
@@ -145,15 +143,9 @@ def upgrade(release: procedures.Release = procedures.LAST_RELEASE) -> None:
     installation.log_in()
     with installation.checked_writes("required TLS"):
         shell(f"helm upgrade kvstore {CHART} --values values.yaml --wait")
-    expect_failure("kubectl get configmap/kvstore", "NotFound")
 
     installation.token = "invalid"
     assert installation.write().startswith("401")
-
-
-def chart_0_5() -> None:
-    """Like upgrade, from release 0.5.0, whose pods need their ConfigMap until they are replaced."""
-    upgrade(procedures.RELEASE_0_5)
 
 
 def lost_majority() -> None:
@@ -248,8 +240,3 @@ def released_values(release: procedures.Release = procedures.LAST_RELEASE) -> No
         shell(f"helm3 upgrade kvstore {CHART} {INSECURE} {backups} --set backup.every=0 --wait")
     assert not json.loads(kvstore("backup schedule -o json")).get("everySeconds")
     wait_for_protection()
-
-
-def image_0_5() -> None:
-    """Like released-values, with the image of release 0.5.0, which has no controller."""
-    released_values(procedures.RELEASE_0_5)

@@ -15,8 +15,6 @@ class Release(NamedTuple):
 
 
 LAST_RELEASE = Release("0.7.0", "f680c77a")
-# The chart has special cases for this release, which has no controller and keeps its settings in a shared ConfigMap.
-RELEASE_0_5 = Release("0.5.0", "103adcfc")
 
 
 def prepare_release(release: Release) -> None:

@@ -34,14 +34,9 @@ labels:
   helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{- end }}
 
-{{/* Not empty if image.tag names a release before 0.6.0, which has no controller and no kvstore.cluster.initial-state. */}}
-{{- define "kvstore.hasOldImage" -}}
-{{ regexFind `^v?0\.[1-5]\b` (.Values.image.tag | default "") }}
-{{- end }}
-
 {{/* Not empty if the release has a controller. The value is missing after an upgrade with --reuse-values. */}}
 {{- define "kvstore.hasController" -}}
-{{ if and (dig "enabled" true (.Values.controller | default dict)) (not (include "kvstore.hasOldImage" .)) }}true{{ end }}
+{{ if dig "enabled" true (.Values.controller | default dict) }}true{{ end }}
 {{- end }}
 
 {{/* The service account of the pods that do not use the Kubernetes API. */}}

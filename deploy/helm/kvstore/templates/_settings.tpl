@@ -67,10 +67,8 @@ kvstore:
 - { name: NODE_ID, value: $(POD_NAME) }
 - { name: NODE_HOST, value: $(POD_NAME).{{ include "kvstore.peerDomain" . }} }
 - { name: SPRING_PROFILES_ACTIVE, value: $(POD_NAME) }
-{{- if not (include "kvstore.hasOldImage" .) }}
 - name: SPRING_PROFILES_INCLUDE
   valueFrom: { configMapKeyRef: { name: {{ $name }}-state, key: initial-state, optional: true } }
-{{- end }}
 {{- if not (contains `"name":"KVSTORE_NODE_ZONE"` (toJson .Values.extraEnv)) }}
 - name: KVSTORE_NODE_ZONE
   valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }

@@ -27,13 +27,10 @@
   {{- if or (has "plaintext" (rest $keys)) (eq (last $keys) "plaintext") }}
     {{- fail "in encryption.keys, plaintext must come first, followed by the keys that still decrypt; remove the encryption values once no key is needed" }}
   {{- end }}
-  {{- if include "kvstore.hasOldImage" . }}
-    {{- fail (printf "encryption needs release 0.6.0 or later, but image.tag is %s" .Values.image.tag) }}
-  {{- end }}
 {{- end }}
 
-{{- if and (kindIs "slice" .Values.leaderZones) (regexMatch `^v?0\.[0-6]\b` (.Values.image.tag | default "")) }}
-  {{- fail (printf "leaderZones needs release 0.7.0 or later, but image.tag is %s" .Values.image.tag) }}
+{{- if regexMatch `^v?0\.[0-6]\b` (.Values.image.tag | default "") }}
+  {{- fail (printf "this chart needs release 0.7.0 or later, but image.tag is %s; use the chart of that release" .Values.image.tag) }}
 {{- end }}
 
 {{- /* Rejects an upgrade that drops a value on which the running cluster depends. `helm template` sees no cluster. */}}
