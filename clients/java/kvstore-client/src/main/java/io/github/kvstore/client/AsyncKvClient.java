@@ -130,13 +130,6 @@ public final class AsyncKvClient extends AsyncKvCommands {
   }
 
   /**
-   * Like {@link #explain}, but also counts index entries and skipped rows, and advises an index.
-   */
-  public CompletableFuture<QueryProfile> profile(KeyRange range, QueryOptions options) {
-    return submit(() -> QueryCursor.of(range, options, transport.json()).profile());
-  }
-
-  /**
    * Creates a secondary index; see {@link KvClient#createIndex}. Cancelling the future ends the
    * wait, but not the build.
    */
@@ -147,11 +140,6 @@ public final class AsyncKvClient extends AsyncKvCommands {
   /** Lists the indexes that the user can query, in name order. */
   public CompletableFuture<List<IndexInfo>> listIndexes() {
     return submit(() -> IndexCalls.list());
-  }
-
-  /** Like {@link #listIndexes}, but also returns each index's size and use. */
-  public CompletableFuture<List<IndexStats>> indexStats() {
-    return submit(() -> IndexCalls.stats());
   }
 
   /** Drops an index; see {@link KvClient#dropIndex}. */

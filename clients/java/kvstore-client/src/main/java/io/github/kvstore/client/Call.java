@@ -4,11 +4,9 @@ import io.github.kvstore.v1.CreateIndexRequest;
 import io.github.kvstore.v1.DeleteRangeRequest;
 import io.github.kvstore.v1.DropIndexRequest;
 import io.github.kvstore.v1.GrantLeaseRequest;
-import io.github.kvstore.v1.QueryServiceGrpc;
 import io.github.kvstore.v1.RevokeLeaseRequest;
 import io.github.kvstore.v1.RollbackRequest;
 import io.grpc.MethodDescriptor;
-import io.grpc.Status.Code;
 import java.util.Optional;
 import java.util.function.Function;
 
@@ -47,17 +45,6 @@ record Call<Q, R, T>(
         || request instanceof GrantLeaseRequest
         || request instanceof RevokeLeaseRequest
         || request instanceof RollbackRequest;
-  }
-
-  /** Replaces the UNIMPLEMENTED of a node that lacks QueryService, and keeps other errors. */
-  KvException translate(KvException error) {
-    if (error.code() != Code.UNIMPLEMENTED
-        || !QueryServiceGrpc.SERVICE_NAME.equals(method.getServiceName())) {
-      return error;
-    }
-
-    return Errors.outdatedNode(
-        "the node does not implement queries and indexes, which need cluster version 4");
   }
 
   boolean isFailure(KvException error) {

@@ -12,13 +12,17 @@ final class DefaultLockTtl {
   private static final int MIN_SECONDS = 10;
   private static final int MAX_SECONDS = 3600;
 
-  private volatile int seconds = MIN_SECONDS;
+  private volatile int seconds; // 0 until the first response
+
+  boolean isKnown() {
+    return seconds > 0;
+  }
 
   Duration get() {
     return Duration.ofSeconds(seconds);
   }
 
-  /** An invalid or missing header selects the minimum. Release 0.3.0 sends no header. */
+  /** An invalid or missing header selects the minimum. */
   void observe(MethodDescriptor<?, ?> method, Metadata headers) {
     if (!method.equals(KvServiceGrpc.getGetRingMethod())) {
       return;

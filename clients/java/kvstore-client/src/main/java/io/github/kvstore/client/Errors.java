@@ -138,6 +138,7 @@ final class Errors {
             case DEADLINE_EXCEEDED -> DeadlineExceededException::new;
             case UNAUTHENTICATED -> UnauthenticatedException::new;
             case PERMISSION_DENIED -> PermissionDeniedException::new;
+            case UNIMPLEMENTED -> UnsupportedException::new;
             case DATA_LOSS -> CorruptionException::new;
             default -> KvException::new;
           };
@@ -150,8 +151,6 @@ final class Errors {
     Category category = category(error.code(), error.reason(), error.metadata());
     if (error instanceof OutcomeUnknownException) {
       category = OutcomeUnknownException::new;
-    } else if (error instanceof UnsupportedException) {
-      category = UnsupportedException::new;
     } else if (error instanceof ClientClosedException) {
       category = ClientClosedException::new;
     }
@@ -163,12 +162,6 @@ final class Errors {
 
   static KvException invalid(String reason, String message) {
     return new InvalidArgumentException(Code.INVALID_ARGUMENT, reason, message, Map.of());
-  }
-
-  static KvException outdatedNode(String problem) {
-    String message = problem + "; upgrade all nodes and run `kvstore cluster upgrade`";
-    return new UnsupportedException(
-        Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of());
   }
 
   static KvException closed(String what) {

@@ -22,7 +22,7 @@ public final class FieldExpressions {
 
   /**
    * Indexes RFC 3339 strings as instants, for {@link QueryOptions#withAsTime}. The field is a JSON
-   * Pointer or a result of {@link #each}. Needs cluster version 6.
+   * Pointer or a result of {@link #each}.
    */
   public static String time(String field) {
     return "time(" + Checks.pointer(field) + ")";

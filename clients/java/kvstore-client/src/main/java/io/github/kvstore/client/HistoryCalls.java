@@ -7,7 +7,6 @@ import io.github.kvstore.v1.EnableHistoryResponse;
 import io.github.kvstore.v1.GetVersionRequest;
 import io.github.kvstore.v1.HistoryServiceGrpc;
 import io.github.kvstore.v1.ListHistoryPoliciesRequest;
-import io.github.kvstore.v1.ListVersionsRequest;
 import io.github.kvstore.v1.PastStateServiceGrpc;
 import io.github.kvstore.v1.PlanRollbackRequest;
 import io.github.kvstore.v1.PlanRollbackResponse;
@@ -25,28 +24,11 @@ final class HistoryCalls {
 
   private HistoryCalls() {}
 
-  static boolean isRead(Object request) {
-    return request instanceof ListHistoryPoliciesRequest
-        || request instanceof ListVersionsRequest
-        || request instanceof GetVersionRequest
-        || request instanceof ReadAtRequest
-        || request instanceof PlanRollbackRequest;
-  }
-
   static boolean isWrite(Object request) {
     return request instanceof EnableHistoryRequest
         || request instanceof DisableHistoryRequest
         || request instanceof RollbackRequest
         || request instanceof PurgeHistoryRequest;
-  }
-
-  static boolean needsPastReadsVersion(Object request) {
-    if (request instanceof EnableHistoryRequest enable) {
-      return !enable.getPattern().isEmpty() || enable.getGraceSeconds() != 0;
-    }
-    return request instanceof ReadAtRequest
-        || (request instanceof DisableHistoryRequest disable && !disable.getPattern().isEmpty())
-        || (request instanceof PurgeHistoryRequest purge && purge.hasPrefix());
   }
 
   static Call<?, ?, HistoryPolicy> enable(String prefix, HistoryLimits limits) {

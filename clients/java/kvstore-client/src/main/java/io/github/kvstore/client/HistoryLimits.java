@@ -37,7 +37,7 @@ public final class HistoryLimits {
 
   /**
    * Delays a lower limit, so that another call can raise it again without a loss. By default, and
-   * with zero, a lower limit deletes versions at once. Needs cluster version 7.
+   * with zero, a lower limit deletes versions at once.
    */
   public HistoryLimits withGrace(Duration grace) {
     if (grace.isNegative() || grace.compareTo(Checks.MAX_TTL) > 0) {

@@ -48,10 +48,7 @@ public final class HistoryPolicy {
     return timeIf(message.hasEarliestMs(), message.getEarliestMs());
   }
 
-  /**
-   * Returns the earliest time for {@link KvClient#getAt}, once the policy is ready and the cluster
-   * has version 7.
-   */
+  /** Returns the earliest time for {@link KvClient#getAt}, once the policy is ready. */
   public Optional<Instant> consistentSince() {
     return timeIf(message.hasConsistentSinceMs(), message.getConsistentSinceMs());
   }

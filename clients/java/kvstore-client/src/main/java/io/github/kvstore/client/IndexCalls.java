@@ -6,7 +6,10 @@ import io.github.kvstore.v1.DropIndexResponse;
 import io.github.kvstore.v1.Index;
 import io.github.kvstore.v1.ListIndexesRequest;
 import io.github.kvstore.v1.QueryServiceGrpc;
+import java.time.Instant;
 import java.util.List;
+import java.util.Optional;
+import java.util.OptionalLong;
 
 /** Builds the calls that manage indexes. They are idempotent, so they need no request id. */
 final class IndexCalls {
@@ -36,13 +39,6 @@ final class IndexCalls {
         response -> response.getIndexesList().stream().map(IndexCalls::infoOf).toList());
   }
 
-  static Call<?, ?, List<IndexStats>> stats() {
-    return Call.of(
-        QueryServiceGrpc.getListIndexesMethod(),
-        ListIndexesRequest.getDefaultInstance(),
-        response -> response.getIndexesList().stream().map(IndexStats::new).toList());
-  }
-
   static Call<?, ?, Boolean> drop(String name) {
     return Call.of(
         QueryServiceGrpc.getDropIndexMethod(),
@@ -65,6 +61,12 @@ final class IndexCalls {
         index.getShards(),
         index.getShardsReady(),
         index.getShardsUnavailable(),
-        index.getDocumentsBackfilled());
+        index.getDocumentsBackfilled(),
+        Optional.of(index.getPattern()).filter(pattern -> !pattern.isEmpty()),
+        index.hasSizeBytes() ? OptionalLong.of(index.getSizeBytes()) : OptionalLong.empty(),
+        index.hasReads() ? OptionalLong.of(index.getReads()) : OptionalLong.empty(),
+        index.hasLastReadMs()
+            ? Optional.of(Instant.ofEpochMilli(index.getLastReadMs()))
+            : Optional.empty());
   }
 }

@@ -14,7 +14,7 @@ public final class IndexOptions {
 
   /**
    * Defines an index of one to four fields, over the keys with a prefix. A field is a JSON Pointer
-   * or, with cluster version 5, a result of {@link FieldExpressions}.
+   * or a result of {@link FieldExpressions}.
    */
   public static IndexOptions of(String prefix, String... fields) {
     var definition =
@@ -28,7 +28,7 @@ public final class IndexOptions {
   /**
    * Like {@link #of}, over the keys that start with a pattern, in which a segment {@code *} stands
    * for any one segment. The index serves ranges within one matching prefix. Excludes {@link
-   * #withSegments}, and needs cluster version 6.
+   * #withSegments}.
    */
   public static IndexOptions ofPattern(String pattern, String... fields) {
     Checks.pattern(pattern);

@@ -77,7 +77,7 @@ public final class KeyVersion {
     return HistoryOperation.of(message.getOperation());
   }
 
-  /** Returns the time of the change. From cluster version 7, a transaction has one time. */
+  /** Returns the time of the change. A transaction has one time. */
   public Instant time() {
     return Instant.ofEpochMilli(message.getTimeMs());
   }

@@ -272,10 +272,7 @@ public final class KvClient implements AutoCloseable {
     return total;
   }
 
-  /**
-   * Like {@link #range(KeyRange)}, but can also order by a field and test membership. Needs cluster
-   * version 4.
-   */
+  /** Like {@link #range(KeyRange)}, but can also order by a field and test membership. */
   public Stream<Entry> query(KeyRange range, QueryOptions options) {
     return QueryCursor.of(range, options, transport.json()).stream(this);
   }
@@ -299,7 +296,7 @@ public final class KvClient implements AutoCloseable {
 
   /**
    * Counts and totals the selected documents. Without {@link AggregateOptions#withGroupBy}, there
-   * is exactly one group. The timeout applies to each page. Needs cluster version 6.
+   * is exactly one group. The timeout applies to each page.
    */
   public List<AggregateGroup> aggregate(KeyRange range, AggregateOptions options) {
     return reduce(
@@ -309,13 +306,6 @@ public final class KvClient implements AutoCloseable {
   /** Reads the first page of a query, and returns how the page was read. */
   public QueryPlan explain(KeyRange range, QueryOptions options) {
     return execute(QueryCursor.of(range, options, transport.json()).explain());
-  }
-
-  /**
-   * Like {@link #explain}, but also counts index entries and skipped rows, and advises an index.
-   */
-  public QueryProfile profile(KeyRange range, QueryOptions options) {
-    return execute(QueryCursor.of(range, options, transport.json()).profile());
   }
 
   /**
@@ -330,14 +320,9 @@ public final class KvClient implements AutoCloseable {
     return BackgroundBuild.ofIndex(async, name, options).run();
   }
 
-  /** Lists the indexes that the user can query, in name order. */
+  /** Lists the indexes that the user can query, in name order, with their size and use. */
   public List<IndexInfo> listIndexes() {
     return execute(IndexCalls.list());
-  }
-
-  /** Like {@link #listIndexes}, but also returns each index's size and use. */
-  public List<IndexStats> indexStats() {
-    return execute(IndexCalls.stats());
   }
 
   /**
@@ -384,7 +369,7 @@ public final class KvClient implements AutoCloseable {
 
   /**
    * Like {@link #enableHistory}, for the keys that start with a pattern, in which a segment {@code
-   * *} stands for any one segment. Needs cluster version 7.
+   * *} stands for any one segment.
    */
   public HistoryPolicy enableHistoryPattern(String pattern, HistoryLimits limits) {
     return enableHistoryPattern(pattern, "/", limits);
@@ -447,8 +432,7 @@ public final class KvClient implements AutoCloseable {
 
   /**
    * Reads a key as it was at a past time. The result is empty if the key did not exist. The entry's
-   * TTL is the full lifetime that the key had then, and not the time that was left. Needs cluster
-   * version 7.
+   * TTL is the full lifetime that the key had then, and not the time that was left.
    */
   public Optional<Entry> getAt(String key, Instant time) {
     return execute(HistoryCalls.getAt(key, time, transport.json()));
@@ -497,8 +481,8 @@ public final class KvClient implements AutoCloseable {
   }
 
   /**
-   * Deletes the past versions of a key, and returns their number. From cluster version 7, a deleted
-   * key loses its entire history. Needs the admin permission.
+   * Deletes the past versions of a key, and returns their number. A deleted key loses its entire
+   * history. Needs the admin permission.
    */
   public int purgeHistory(String key) {
     return execute(HistoryCalls.purge(key));
@@ -506,7 +490,7 @@ public final class KvClient implements AutoCloseable {
 
   /**
    * Like {@link #purgeHistory}, for all keys under a prefix, which must not be empty. The purge is
-   * not atomic, so repeat it after an error. Needs cluster version 7.
+   * not atomic, so repeat it after an error.
    */
   public long purgeHistoryPrefix(String prefix) {
     return new PrefixPurge(async, () -> false).purge(prefix);

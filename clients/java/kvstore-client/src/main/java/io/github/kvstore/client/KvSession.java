@@ -12,9 +12,8 @@ import java.util.function.Supplier;
  * is thread-safe.
  *
  * <p>Operations on the same key take effect in the order they were started, but futures may
- * complete in any order. Starting an operation <b>blocks</b> while the window is full, and during
- * the client's first cluster version check. The client's timeout covers that wait and the response.
- * Cancelling a future does not withdraw its operation.
+ * complete in any order. Starting an operation <b>blocks</b> while the window is full. The client's
+ * timeout covers that wait and the response. Cancelling a future does not withdraw its operation.
  *
  * <p>Nothing is retried, because retries would break the ordering. If the stream breaks, pending
  * writes fail with {@link OutcomeUnknownException} and pending reads with {@link
@@ -71,7 +70,6 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
 
   private <R, T> CompletableFuture<T> send(Call<?, R, T> call) throws InterruptedException {
     long deadline = System.nanoTime() + timeout.toNanos();
-    Futures.await(transport.checkVersion(call.request(), timeout));
     if (!window.tryAcquire(deadline - System.nanoTime(), TimeUnit.NANOSECONDS)) {
       throw Errors.deadlineExceeded(
           "not sent: the session's window stayed full for " + timeout.toMillis() + " ms");

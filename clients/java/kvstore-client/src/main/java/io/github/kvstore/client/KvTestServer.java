@@ -34,7 +34,7 @@ public final class KvTestServer implements AutoCloseable {
   private static final long STOP_SECONDS = 30;
   private static final int MAX_OUTPUT_BYTES = 16 << 10;
   private static final String REMEDY =
-      "set KVSTORE to the path of a kvstore binary of release 0.6.0 or later, or put one on PATH";
+      "set KVSTORE to the path of a kvstore binary, or put one on PATH";
 
   private final AtomicBoolean closed = new AtomicBoolean();
   private final Process process;

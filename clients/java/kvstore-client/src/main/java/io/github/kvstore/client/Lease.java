@@ -1,13 +1,11 @@
 package io.github.kvstore.client;
 
-import io.github.kvstore.v1.GrantLeaseRequest;
 import io.grpc.Status.Code;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
-import java.util.function.Supplier;
 
 /**
  * A thread-safe handle that keeps a lease alive in the background.
@@ -50,27 +48,22 @@ public final class Lease implements AutoCloseable {
 
   static PendingResource<Lease> open(Transport transport, Duration timeout, Duration ttl) {
     Duration rounded = LeaseCalls.seconds(Checks.ttlSeconds(ttl));
-    return open(transport, timeout, () -> rounded);
+    return open(transport, timeout, CompletableFuture.completedFuture(rounded));
   }
 
-  /** Reads the TTL, in whole seconds, after the version check has fetched the cluster's default. */
+  /** Grants the lease once its TTL, in whole seconds, is known. The timeout includes that wait. */
   static PendingResource<Lease> open(
-      Transport transport, Duration timeout, Supplier<Duration> ttlSource) {
+      Transport transport, Duration timeout, CompletableFuture<Duration> ttlSource) {
     long until = System.nanoTime() + timeout.toNanos();
-    // Check the version first, so that the wait does not count against the TTL.
     CompletableFuture<Lease> granted =
-        transport
-            .checkVersion(GrantLeaseRequest.getDefaultInstance(), timeout)
-            .thenCompose(_ -> {
-              Duration ttl = ttlSource.get();
-              var grant = LeaseCalls.grant(ttl, null);
-              long sent = System.nanoTime();
-              return transport
-                  .invoke(grant, Duration.ofNanos(Math.max(1, until - sent)))
-                  .thenApply(response ->
-                      new Lease(transport, timeout, response.getId(), ttl.toNanos(), sent)
-                          .start(sent));
-            });
+        ttlSource.thenCompose(ttl -> {
+          var grant = LeaseCalls.grant(ttl, null);
+          long sent = System.nanoTime();
+          return transport
+              .invoke(grant, Duration.ofNanos(Math.max(1, until - sent)))
+              .thenApply(response ->
+                  new Lease(transport, timeout, response.getId(), ttl.toNanos(), sent).start(sent));
+        });
     CompletableFuture<Lease> result = granted.copy();
     return new PendingResource<>(
         result,

@@ -128,7 +128,7 @@ final class LockAcquisition {
     }
 
     // A cluster that has responded may be electing a leader, which its default TTL outlasts.
-    boolean reachable = transport.hasPassedVersionCheck() && !error.unsent;
+    boolean reachable = transport.defaultLockTtl().isKnown() && !error.unsent;
     if (reachable && System.nanoTime() - started < transport.defaultLockTtl().get().toNanos()) {
       return true;
     }
@@ -193,7 +193,8 @@ final class LockAcquisition {
   /** The part of an acquisition that uses one lease. */
   private final class Attempt {
     final long started = System.nanoTime();
-    final PendingResource<Lease> grant = Lease.open(transport, timeout, ttl);
+    final PendingResource<Lease> grant =
+        Lease.open(transport, timeout, transport.learnLockTtl(timeout).thenApply(_ -> ttl.get()));
     // After a reset, a key that is still missing may have had a holder in between.
     final KeyObserver observer = new KeyObserver(true);
     Lease lease;

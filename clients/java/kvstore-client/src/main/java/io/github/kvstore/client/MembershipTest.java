@@ -35,9 +35,7 @@ public final class MembershipTest {
         pointer, (test, json) -> test.setOneOf(json.encode(new JsonText(array))));
   }
 
-  /**
-   * The part is an array with an element that equals one of the values. Needs cluster version 6.
-   */
+  /** The part is an array with an element that equals one of the values. */
   public static MembershipTest containsAny(String pointer, Collection<?> values) {
     var copy = new ArrayList<Object>(values);
     return new MembershipTest(

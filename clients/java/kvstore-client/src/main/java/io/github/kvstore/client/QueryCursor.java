@@ -9,12 +9,6 @@ import java.util.function.Function;
 
 /** The unread part of a query, which has at most {@code remaining} entries. */
 record QueryCursor(QueryRequest request, long remaining, Json json) implements PageCursor<Entry> {
-  /** The first query version of nodes that apply sort fields, case folding and a named index. */
-  private static final int QUERY_VERSION_WITH_OPTIONS = 2;
-
-  /** The first query version of nodes that compare times. */
-  private static final int QUERY_VERSION_WITH_TIMES = 3;
-
   static QueryCursor of(KeyRange range, QueryOptions options, Json json) {
     long limit = options.range.limit;
     return new QueryCursor(
@@ -49,10 +43,6 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
 
   Call<?, ?, QueryPlan> explain() {
     return call(limitedRequest().setExplain(true), QueryCursor::planOf);
-  }
-
-  Call<?, ?, QueryProfile> profile() {
-    return call(limitedRequest().setExplain(true), QueryCursor::profileOf);
   }
 
   /** Returns the call that counts the page with this token. */
@@ -100,38 +90,13 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
         plan.getShardsScanned(),
         plan.getScanReason(),
         plan.getRowsExamined(),
-        response.getItemsCount());
-  }
-
-  private static QueryProfile profileOf(QueryResponse response) {
-    var plan = response.getPlan();
-    return new QueryProfile(
-        planOf(response), plan.getEntriesExamined(), plan.getRowsSkipped(), plan.getAdvice());
+        response.getItemsCount(),
+        plan.getEntriesExamined(),
+        plan.getRowsSkipped(),
+        Optional.of(plan.getAdvice()).filter(command -> !command.isEmpty()));
   }
 
   private <T> Call<?, ?, T> call(QueryRequest.Builder page, Function<QueryResponse, T> decoder) {
-    return Call.of(
-        QueryServiceGrpc.getQueryMethod(), page.build(), decoder.compose(this::checkVersion));
-  }
-
-  /**
-   * Rejects the page of a node that ignored an option. Every page is checked, because each may come
-   * from a different node.
-   */
-  private QueryResponse checkVersion(QueryResponse response) {
-    boolean hasOptions =
-        request.getSortCount() > 0
-            || request.getIgnoreCaseCount() > 0
-            || !request.getIndex().isEmpty();
-    if (hasOptions && response.getQueryVersion() < QUERY_VERSION_WITH_OPTIONS) {
-      throw Errors.outdatedNode(
-          "withSort, withIgnoreCase and withIndex need cluster version 5, but a node runs release"
-              + " 0.4.0");
-    }
-    if (request.getAsTimeCount() > 0 && response.getQueryVersion() < QUERY_VERSION_WITH_TIMES) {
-      throw Errors.outdatedNode(
-          "withAsTime needs cluster version 6, but a node runs release 0.5.0 or earlier");
-    }
-    return response;
+    return Call.of(QueryServiceGrpc.getQueryMethod(), page.build(), decoder);
   }
 }

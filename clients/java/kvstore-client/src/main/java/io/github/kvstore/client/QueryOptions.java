@@ -64,16 +64,13 @@ public final class QueryOptions {
   /**
    * Like {@link #withOrderBy}, which it excludes, but orders by up to four fields. Each is a JSON
    * Pointer or a result of {@link FieldExpressions#descending}. Ties are in key order, in the
-   * direction of the last field. Needs cluster version 5.
+   * direction of the last field.
    */
   public QueryOptions withSort(String... fields) {
     return with(template.toBuilder().clearSort().addAllSort(checked(fields)));
   }
 
-  /**
-   * Adds JSON Pointers whose strings the tests and the ordering compare case-folded. Needs cluster
-   * version 5.
-   */
+  /** Adds JSON Pointers whose strings the tests and the ordering compare case-folded. */
   public QueryOptions withIgnoreCase(String... pointers) {
     return with(template.toBuilder().addAllIgnoreCase(checked(pointers)));
   }
@@ -81,7 +78,7 @@ public final class QueryOptions {
   /**
    * Adds JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An
    * operand is such a string, or a value that the codec encodes as one, such as an {@code Instant}
-   * or an {@code OffsetDateTime}. Needs cluster version 6.
+   * or an {@code OffsetDateTime}.
    */
   public QueryOptions withAsTime(String... pointers) {
     return with(template.toBuilder().addAllAsTime(checked(pointers)));
@@ -89,7 +86,6 @@ public final class QueryOptions {
 
   /**
    * Uses this index instead of the planner's choice. The query fails if the index cannot serve it.
-   * Needs cluster version 5.
    */
   public QueryOptions withIndex(String name) {
     return with(template.toBuilder().setIndex(IndexCalls.checkedName(name)));

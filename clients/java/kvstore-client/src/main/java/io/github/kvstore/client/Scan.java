@@ -149,7 +149,6 @@ final class Scan implements AutoCloseable {
       Attempt current = attempt;
       if (current == null) {
         Threads.checkMayBlock();
-        Futures.await(transport.checkVersion(request, timeLeft(until)));
         current = connect();
       }
 

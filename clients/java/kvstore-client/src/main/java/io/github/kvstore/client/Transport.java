@@ -37,7 +37,6 @@ final class Transport {
   private final AtomicReference<Node> preferred;
   private final Router router;
   private final Hedger hedger = new Hedger(this);
-  private final VersionCheck versionCheck = new VersionCheck(this);
   private final DefaultLockTtl defaultLockTtl = new DefaultLockTtl();
   private final Map<Object, Runnable> closeHooks = new ConcurrentHashMap<>();
   private final AtomicBoolean closed = new AtomicBoolean();
@@ -185,13 +184,11 @@ final class Transport {
     return call.result(response, error);
   }
 
-  /** Completes once the cluster is known to support the request. */
-  CompletableFuture<Void> checkVersion(Object request, Duration timeout) {
-    return versionCheck.check(request, timeout);
-  }
-
-  boolean hasPassedVersionCheck() {
-    return versionCheck.hasPassed();
+  /** Completes once {@link #defaultLockTtl} is known, and calls GetRing if it is not known yet. */
+  CompletableFuture<?> learnLockTtl(Duration timeout) {
+    return defaultLockTtl.isKnown()
+        ? CompletableFuture.completedFuture(null)
+        : invokeWithFailoverLimit(calls.ring(), timeout);
   }
 
   /** Creates a streaming call, whose listener must not block. */

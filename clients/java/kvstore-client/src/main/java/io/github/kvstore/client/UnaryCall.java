@@ -24,7 +24,6 @@ import java.util.concurrent.atomic.AtomicReference;
 final class UnaryCall<Q, R> {
   private final Transport transport;
   private final Call<Q, R, ?> call;
-  private final Duration timeout;
   private final long deadline;
   private final Retries retries;
   private final FailoverLimit failover; // null if an endpoint gets all the remaining time
@@ -40,7 +39,6 @@ final class UnaryCall<Q, R> {
   UnaryCall(Transport transport, Call<Q, R, ?> call, Duration timeout, FailoverLimit failover) {
     this.transport = transport;
     this.call = call;
-    this.timeout = timeout;
     this.deadline = System.nanoTime() + timeout.toNanos();
     this.retries = new Retries(transport, deadline);
     this.failover = failover;
@@ -52,19 +50,11 @@ final class UnaryCall<Q, R> {
     Router.Route route = router.begin(hint);
     follower = route.follower();
     leader = route.leader();
-    CompletableFuture<Void> supported = transport.checkVersion(call.request(), timeout);
     result.whenComplete((response, error) -> {
       router.end(hint);
-      supported.cancel(false);
       cancelIfAbandoned();
     });
-    supported.whenComplete((_, error) -> {
-      if (error == null) {
-        attempt();
-      } else {
-        result.completeExceptionally(error);
-      }
-    });
+    attempt();
     return result;
   }
 
@@ -318,7 +308,7 @@ final class UnaryCall<Q, R> {
         transport.router().observeEpoch(trailers);
         KvException error =
             transport.errorOf(explain(status, sent), trailers, call.isWrite(), sent);
-        retry(this, call.translate(error));
+        retry(this, error);
       }
     }
 

@@ -3,7 +3,9 @@ package io.github.kvstore.client;
 import io.grpc.Status.Code;
 import java.util.Map;
 
-/** The cluster or the node is too old for the call. The request was not applied. */
+/**
+ * The node, or a proxy in front of it, does not implement the call. The request was not applied.
+ */
 public final class UnsupportedException extends KvException {
   private static final long serialVersionUID = 1L;
 

@@ -25,7 +25,7 @@ final class WatchStream {
   /** Nodes send a heartbeat every 4 seconds. */
   private static final Duration SILENCE = Duration.ofSeconds(10);
 
-  /** Release 0.2.0 has no heartbeats, and sends a token every 30 seconds. */
+  /** The limit doubles after each timeout, up to this maximum. */
   private static final long MAX_SILENCE_NANOS = TimeUnit.SECONDS.toNanos(90);
 
   /** By default only the retry count limits the start, because a large state takes time. */
@@ -57,7 +57,7 @@ final class WatchStream {
     this.startRetries = new Retries(transport, System.nanoTime() + START_NANOS);
   }
 
-  /** Starts a watch. The timeout limits the cluster version check, and sets the failover limit. */
+  /** Starts a watch. The timeout sets the failover limit. */
   static WatchStream open(Transport transport, Duration timeout, WatchOptions options) {
     return open(transport, timeout, options, SILENCE);
   }
@@ -66,15 +66,7 @@ final class WatchStream {
       Transport transport, Duration timeout, WatchOptions options, Duration silence) {
     var stream = new WatchStream(transport, timeout, options, silence);
     stream.ended.thenRun(transport.onClose(() -> stream.end(Errors.closed("the client"))));
-    transport
-        .checkVersion(stream.cursor.request(), timeout)
-        .whenComplete((_, error) -> {
-          if (error == null) {
-            stream.serial.execute(stream::connect);
-          } else {
-            stream.end(Futures.unwrap(error));
-          }
-        });
+    stream.serial.execute(stream::connect);
     return stream;
   }
 
@@ -179,9 +171,7 @@ final class WatchStream {
       requestMessage();
       return;
     }
-    if (!attempt.heartbeats) {
-      silenceNanos = MAX_SILENCE_NANOS;
-    } else if (hasToken) {
+    if (hasToken) {
       silenceNanos = minSilenceNanos;
     }
     if (attempt.responded) {

@@ -7,8 +7,6 @@ import com.google.protobuf.Any;
 import com.google.rpc.ErrorInfo;
 import io.github.kvstore.v1.EnableHistoryRequest;
 import io.github.kvstore.v1.EnableHistoryResponse;
-import io.github.kvstore.v1.GetRingRequest;
-import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.HistoryServiceGrpc;
 import io.github.kvstore.v1.KvServiceGrpc;
 import io.github.kvstore.v1.ListHistoryPoliciesRequest;
@@ -21,10 +19,8 @@ import io.github.kvstore.v1.RollbackRequest;
 import io.github.kvstore.v1.RollbackResponse;
 import io.grpc.Status.Code;
 import io.grpc.stub.StreamObserver;
-import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
@@ -109,7 +105,7 @@ class HistoryTest extends FakeNodeFixture {
     }
 
     int apply() {
-      KvClient client = connectToVersion(7, this);
+      KvClient client = connectToHistory(this);
       var skipping = ApplyRollbackOptions.defaults().withSkipUnreachable();
       return client.applyRollback(client.planRollback("", Instant.EPOCH), skipping);
     }
@@ -119,45 +115,18 @@ class HistoryTest extends FakeNodeFixture {
     }
   }
 
-  private KvClient connectToVersion(int version) {
-    return connectToVersion(version, new ScriptedHistory());
+  private KvClient connectToHistory() {
+    return connectToHistory(new ScriptedHistory());
   }
 
-  private KvClient connectToVersion(int version, ScriptedHistory history) {
-    var keys =
-        new KvServiceGrpc.KvServiceImplBase() {
-          @Override
-          public void getRing(GetRingRequest request, StreamObserver<GetRingResponse> out) {
-            FakeNode.respond(out, GetRingResponse.newBuilder().setClusterVersion(version).build());
-          }
-        };
+  private KvClient connectToHistory(ScriptedHistory history) {
+    var keys = new KvServiceGrpc.KvServiceImplBase() {};
     return connect(own(new FakeNode(keys, 0, node -> node.addService(history))).address());
   }
 
   @Test
-  void commentsNeverReachAnOldCluster() {
-    AsyncKvClient client = connectToVersion(5).async();
-    // A successful check for a lower version must not count.
-    assertThatThrownBy(client.persist("a")::join).hasMessageContaining("unimplemented");
-
-    var calls =
-        List.of(
-            client.put("a", 1, PutOptions.defaults().withComment("why").withKeepTtl()),
-            client.mergePatch("a", 1, PatchOptions.defaults().withComment("why")),
-            client.delete("a", WriteOptions.defaults().withComment("why")),
-            client.deleteRange(KeyRange.all(), "why"),
-            client.batchPut(Map.of("a", 1), BatchPutOptions.defaults().withComment("why")),
-            client.txn(Txn.create().withComment("why").then(Op.delete("a"))),
-            client.history("a"));
-
-    for (var call : calls) {
-      assertThatThrownBy(call::join).hasCauseInstanceOf(UnsupportedException.class);
-    }
-  }
-
-  @Test
   void unsafeArgumentsAreRejected() {
-    KvClient client = connectToVersion(6);
+    KvClient client = connectToHistory();
     List<Runnable> calls =
         List.of(
             () -> client.rollback("a", 0, RollbackOptions.ifVersion(1)),
@@ -174,7 +143,7 @@ class HistoryTest extends FakeNodeFixture {
 
   @Test
   void enableWaitsForItsPolicy() {
-    KvClient client = connectToVersion(6);
+    KvClient client = connectToHistory();
     HistoryLimits limits = HistoryLimits.defaults();
 
     assertThat(client.enableHistory("p/", limits).prefix()).isEqualTo("p/");
@@ -183,7 +152,7 @@ class HistoryTest extends FakeNodeFixture {
 
   @Test
   void applyRetriesAPageAndReportsItsProgress() {
-    KvClient client = connectToVersion(6);
+    KvClient client = connectToHistory();
     RollbackPlan plan = client.async().planRollback("", Instant.EPOCH).join();
     var skipping = ApplyRollbackOptions.defaults().withSkipUnreachable();
 
@@ -198,39 +167,20 @@ class HistoryTest extends FakeNodeFixture {
   }
 
   @Test
-  void version6ReceivesNoNewerRequest() {
-    AsyncKvClient client = connectToVersion(6).async();
-    var calls =
-        List.of(
-            client.enableHistoryPattern("*/", HistoryLimits.defaults()),
-            client.enableHistory("p/", HistoryLimits.defaults().withGrace(Duration.ofHours(1))),
-            client.disableHistoryPattern("*/"),
-            client.getAt("a", Instant.EPOCH),
-            client.rangeAt(KeyRange.all(), Instant.EPOCH),
-            client.purgeHistoryPrefix("a"));
-
-    for (var call : calls) {
-      assertThatThrownBy(call::join)
-          .hasCauseInstanceOf(UnsupportedException.class)
-          .hasMessageContaining("cluster version 7");
-    }
-  }
-
-  @Test
   void enableWaitsForAPatternAndLogsTheWarning() {
     var logged = new CopyOnWriteArrayList<String>();
     Logger logger = Logger.getLogger(KvClient.class.getName());
     logger.setFilter(entry -> logged.add(entry.getMessage()));
     own((AutoCloseable) () -> logger.setFilter(null));
 
-    assertThat(connectToVersion(7).enableHistoryPattern("p/", HistoryLimits.defaults()).ready())
+    assertThat(connectToHistory().enableHistoryPattern("p/", HistoryLimits.defaults()).ready())
         .isTrue();
     assertThat(logged).anyMatch(message -> message.contains("a mistake"));
   }
 
   @Test
   void prefixPurgeAddsUpItsPages() {
-    KvClient client = connectToVersion(7);
+    KvClient client = connectToHistory();
 
     assertThat(client.purgeHistoryPrefix("p/")).isEqualTo(4);
     assertThat(client.async().purgeAllHistory().join()).isEqualTo(4);
@@ -244,7 +194,7 @@ class HistoryTest extends FakeNodeFixture {
     assertThat(history.requests)
         .map(each -> each.getSteps(0).hasTtl())
         .containsExactly(false, true);
-    assertThat(connectToVersion(7).planRollback("", Instant.EPOCH).approximate()).isTrue();
+    assertThat(connectToHistory().planRollback("", Instant.EPOCH).approximate()).isTrue();
   }
 
   @Test

@@ -87,7 +87,7 @@ class KvTestServerTest {
 
     Path outdated = script(directory, "echo unrecognized subcommand >&2; exit 2");
     assertThatThrownBy(() -> KvTestServer.start(outdated))
-        .hasMessageContainingAll("status 2: unrecognized subcommand", "0.6.0 or later");
+        .hasMessageContainingAll("status 2: unrecognized subcommand", "set KVSTORE");
   }
 
   @Test

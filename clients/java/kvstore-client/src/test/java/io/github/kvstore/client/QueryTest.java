@@ -114,40 +114,17 @@ class QueryTest extends FakeNodeFixture {
   }
 
   @Test
-  void pageOfNodeThatIgnoresAnOptionIsRejected() {
-    KvClient client = scripted();
-    var defaults = QueryOptions.defaults();
-    QueryResponse current = page("1", "a").toBuilder().setQueryVersion(2).build();
-    QueryResponse old = page("", "b");
-
-    for (var options :
-        List.of(QueryOptions.sort("-/a"), defaults.withIgnoreCase("/a"), defaults.withIndex("i"))) {
-      script.addAll(List.of(current, old, old, old, old));
-      var entries = client.query(ALL, options).iterator();
-      assertThat(entries.next().key()).isEqualTo("a");
-
-      assertThatThrownBy(entries::next).isInstanceOf(UnsupportedException.class);
-      assertThatThrownBy(() -> client.queryCount(ALL, options))
-          .isInstanceOf(UnsupportedException.class);
-      assertThatThrownBy(() -> client.explain(ALL, options))
-          .isInstanceOf(UnsupportedException.class);
-      assertThatThrownBy(() -> client.async().queryPage(ALL, options, "").join())
-          .hasCauseInstanceOf(UnsupportedException.class);
-    }
-  }
-
-  @Test
   void statisticsDistinguishZeroFromUnknown() {
     var explained = QueryResponse.newBuilder();
     explained.getPlanBuilder().setEntriesExamined(2).setRowsSkipped(3);
     KvClient client =
         scripted(explained.build(), listing(BUILDING.toBuilder().setReads(0).build()));
 
-    QueryProfile profile = client.profile(ALL, QueryOptions.defaults());
-    assertThat(profile.entriesExamined()).isEqualTo(2);
-    assertThat(profile.rowsSkipped()).isEqualTo(3);
+    QueryPlan plan = client.explain(ALL, QueryOptions.defaults());
+    assertThat(plan.entriesExamined()).isEqualTo(2);
+    assertThat(plan.rowsSkipped()).isEqualTo(3);
 
-    IndexStats stats = client.indexStats().get(0);
+    IndexInfo stats = client.listIndexes().get(0);
     assertThat(stats.sizeBytes()).isEmpty();
     assertThat(stats.reads()).hasValue(0);
     assertThat(stats.lastRead()).isEmpty();
@@ -160,7 +137,7 @@ class QueryTest extends FakeNodeFixture {
   }
 
   @Test
-  void oldNodeIsUnsupported() {
+  void unimplementedMethodIsUnsupported() {
     KvClient client = connect(serve(service));
     var options = QueryOptions.defaults();
     List<Runnable> calls =
@@ -175,9 +152,7 @@ class QueryTest extends FakeNodeFixture {
             () -> client.dropIndex("i"));
 
     for (Runnable call : calls) {
-      assertThatThrownBy(call::run)
-          .isInstanceOf(UnsupportedException.class)
-          .hasMessageContaining("cluster version 4");
+      assertThatThrownBy(call::run).isInstanceOf(UnsupportedException.class);
     }
   }
 

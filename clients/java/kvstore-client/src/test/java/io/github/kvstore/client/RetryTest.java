@@ -7,7 +7,6 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import com.google.protobuf.Any;
 import com.google.rpc.RetryInfo;
 import io.github.kvstore.v1.GetRingRequest;
-import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.KvServiceGrpc;
 import io.grpc.CallOptions;
 import io.grpc.Status;
@@ -163,23 +162,5 @@ class RetryTest extends FakeNodeFixture {
     assertThatThrownBy(get::get).hasCauseInstanceOf(ClientClosedException.class);
     assertThatThrownBy(put::get).hasCauseInstanceOf(OutcomeUnknownException.class);
     assertThatThrownBy(() -> client.put("a", 1)).isInstanceOf(ClientClosedException.class);
-  }
-
-  @Test
-  void oldClusterReceivesNoNewFieldsUntilItIsUpgraded() {
-    GetRingResponse upgraded = service.ring;
-    service.ring = GetRingResponse.getDefaultInstance();
-    KvClient client = connect(serve(service));
-    client.put("a", 1);
-    assertThat(service.rings).hasValue(0);
-    assertThatThrownBy(() -> client.put("a", 1, PutOptions.lease(1)))
-        .isInstanceOf(UnsupportedException.class)
-        .hasMessageContaining("kvstore cluster upgrade");
-    assertThat(service.puts).hasSize(1);
-    service.ring = upgraded;
-    service.rings.set(0);
-    client.put("a", 1, PutOptions.lease(1));
-    client.put("a", 2, PutOptions.lease(1));
-    assertThat(service.rings).hasValue(1);
   }
 }

@@ -81,7 +81,6 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   final AtomicLong grantsToIgnore = new AtomicLong();
   final BlockingQueue<Integer> grantedTtls = new LinkedBlockingQueue<>();
   volatile String lockTtl;
-  volatile int clusterVersion = 3;
   private final AtomicLong lastLease = new AtomicLong();
   final FakeNode server =
       new FakeNode(
@@ -116,7 +115,7 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
 
   @Override
   public void getRing(GetRingRequest request, StreamObserver<GetRingResponse> out) {
-    FakeNode.respond(out, GetRingResponse.newBuilder().setClusterVersion(clusterVersion).build());
+    FakeNode.respond(out, GetRingResponse.getDefaultInstance());
   }
 
   @Override

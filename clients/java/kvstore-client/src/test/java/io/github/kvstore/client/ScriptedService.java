@@ -17,9 +17,8 @@ import java.util.concurrent.atomic.AtomicInteger;
 class ScriptedService extends KvServiceGrpc.KvServiceImplBase {
   final List<PutRequest> puts = new CopyOnWriteArrayList<>();
   final AtomicInteger gets = new AtomicInteger();
-  final AtomicInteger rings = new AtomicInteger();
   final ConcurrentLinkedQueue<Throwable> failures = new ConcurrentLinkedQueue<>();
-  volatile GetRingResponse ring = GetRingResponse.newBuilder().setClusterVersion(3).build();
+  volatile GetRingResponse ring = GetRingResponse.getDefaultInstance();
   volatile String value = "1";
   volatile boolean frozen;
 
@@ -42,7 +41,6 @@ class ScriptedService extends KvServiceGrpc.KvServiceImplBase {
 
   @Override
   public void getRing(GetRingRequest request, StreamObserver<GetRingResponse> out) {
-    rings.incrementAndGet();
     FakeNode.respond(out, ring);
   }
 

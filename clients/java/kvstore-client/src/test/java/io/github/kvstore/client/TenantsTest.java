@@ -10,8 +10,6 @@ import io.github.kvstore.v1.AggregateResponse;
 import io.github.kvstore.v1.AggregationServiceGrpc;
 import io.github.kvstore.v1.CreateIndexRequest;
 import io.github.kvstore.v1.CreateIndexResponse;
-import io.github.kvstore.v1.GetRingRequest;
-import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.KvServiceGrpc;
 import io.github.kvstore.v1.PutResponse;
 import io.github.kvstore.v1.QueryRequest;
@@ -33,14 +31,14 @@ class TenantsTest extends FakeNodeFixture {
 
   private final List<QueryRequest> queries = new CopyOnWriteArrayList<>();
 
-  /** Serves the second page of a query as release 0.5.0 would. */
+  /** Serves a query in two pages. */
   private class ScriptedQueries extends QueryServiceGrpc.QueryServiceImplBase {
     @Override
     public void query(QueryRequest request, StreamObserver<QueryResponse> out) {
       queries.add(request);
-      var page = QueryResponse.newBuilder().setQueryVersion(2);
+      var page = QueryResponse.newBuilder();
       if (request.getPageToken().isEmpty()) {
-        page.setQueryVersion(3).setNextPageToken("more");
+        page.setNextPageToken("more");
       }
       FakeNode.respond(out, page.build());
     }
@@ -70,14 +68,8 @@ class TenantsTest extends FakeNodeFixture {
     }
   }
 
-  private KvClient connectToVersion(int version) {
-    var keys =
-        new KvServiceGrpc.KvServiceImplBase() {
-          @Override
-          public void getRing(GetRingRequest request, StreamObserver<GetRingResponse> out) {
-            FakeNode.respond(out, GetRingResponse.newBuilder().setClusterVersion(version).build());
-          }
-        };
+  private KvClient connectToScripts() {
+    var keys = new KvServiceGrpc.KvServiceImplBase() {};
     var node =
         new FakeNode(
             keys,
@@ -120,35 +112,17 @@ class TenantsTest extends FakeNodeFixture {
   }
 
   @Test
-  void requestsNeverReachAnOldCluster() {
-    AsyncKvClient client = connectToVersion(5).async();
-    var containsAny = MembershipTest.containsAny("/a", List.of(1));
-
-    var calls =
-        List.of(
-            client.explain(KeyRange.all(), QueryOptions.defaults().withAsTime("/a")),
-            client.explain(KeyRange.all(), QueryOptions.defaults().withMembership(containsAny)),
-            client.createIndex("i", IndexOptions.ofPattern("*/", "/a")),
-            client.aggregate(KeyRange.all(), AggregateOptions.of()));
-
-    for (var call : calls) {
-      assertThatThrownBy(call::join).hasCauseInstanceOf(UnsupportedException.class);
-    }
-  }
-
-  @Test
-  void timeQueryEncodesAnInstantAndChecksEveryPage() {
-    KvClient client = connectToVersion(6);
+  void timeQueryEncodesAnInstant() {
+    KvClient client = connectToScripts();
     var options = QueryOptions.filter(FieldTest.less("/a", Instant.EPOCH)).withAsTime("/a");
 
-    assertThatThrownBy(() -> client.queryCount(KeyRange.all(), options))
-        .isInstanceOf(UnsupportedException.class);
+    client.queryCount(KeyRange.all(), options);
     assertThat(queries.get(1).getFilter(0).getLess()).isEqualTo("\"1970-01-01T00:00:00Z\"");
   }
 
   @Test
   void aggregateFollowsTokensAndKeepsEveryDigit() {
-    KvClient client = connectToVersion(6);
+    KvClient client = connectToScripts();
     var options = AggregateOptions.of("/a").withGroupBy("/status");
     var future = client.async().aggregate(KeyRange.all(), options);
 
@@ -168,7 +142,7 @@ class TenantsTest extends FakeNodeFixture {
     own((AutoCloseable) () -> logger.setFilter(null));
 
     var options = IndexOptions.of("*/", FieldExpressions.time("/a"));
-    assertThat(connectToVersion(6).createIndex("i", options).fields()).containsExactly("time(/a)");
+    assertThat(connectToScripts().createIndex("i", options).fields()).containsExactly("time(/a)");
     assertThat(logged).anyMatch(message -> message.contains("use a pattern"));
   }
 }

@@ -83,15 +83,6 @@ class WatchTest extends ScriptedCluster {
   }
 
   @Test
-  void filterIsNotSentToAnOldCluster() {
-    first.clusterVersion = 2;
-    assertFails(
-        subscribe(WatchOptions.all().withFilter(FieldTest.exists("/a"))),
-        UnsupportedException.class);
-    assertThat(first.watches.queue).isEmpty();
-  }
-
-  @Test
   void slowReaderAppliesBackpressureAndLosesNothing() throws Exception {
     var opening = inBackground(() -> client.watch(WatchOptions.all()));
     var stream = first.watches.take().send(message("t"));

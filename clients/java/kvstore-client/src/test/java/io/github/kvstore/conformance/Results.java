@@ -5,11 +5,9 @@ import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.FieldTotals;
 import io.github.kvstore.client.FolderItem;
 import io.github.kvstore.client.IndexInfo;
-import io.github.kvstore.client.IndexStats;
 import io.github.kvstore.client.LeaseInfo;
 import io.github.kvstore.client.OpResult;
 import io.github.kvstore.client.QueryPlan;
-import io.github.kvstore.client.QueryProfile;
 import io.github.kvstore.client.TxnResult;
 import io.github.kvstore.v1.StatsResponse;
 import java.time.Instant;
@@ -52,13 +50,13 @@ final class Results {
         "more_keys", lease.moreKeys());
   }
 
-  static Map<String, Object> indexStats(Optional<IndexStats> found) {
+  static Map<String, Object> indexStats(Optional<IndexInfo> found) {
     if (found.isEmpty()) {
       return MISSING;
     }
 
-    IndexStats stats = found.get();
-    var fields = new HashMap<>(index(stats.index()));
+    IndexInfo stats = found.get();
+    var fields = new HashMap<>(index(stats));
     fields.put("pattern", stats.pattern().orElse(""));
     fields.put("size_bytes", stats.sizeBytes().isPresent() ? stats.sizeBytes().getAsLong() : null);
     fields.put("reads", stats.reads().isPresent() ? stats.reads().getAsLong() : null);
@@ -77,17 +75,16 @@ final class Results {
         "documents_backfilled", index.documentsBackfilled());
   }
 
-  static Map<String, Object> plan(QueryProfile profile) {
-    QueryPlan plan = profile.plan();
+  static Map<String, Object> plan(QueryPlan plan) {
     return Map.of(
         "indexes", plan.indexes(),
         "shards_read", plan.shardsRead(),
         "shards_scanned", plan.shardsScanned(),
         "scan_reason", plan.scanReason(),
         "rows_examined", plan.rowsExamined(),
-        "entries_examined", profile.entriesExamined(),
-        "rows_skipped", profile.rowsSkipped(),
-        "advice", profile.advice().orElse(""));
+        "entries_examined", plan.entriesExamined(),
+        "rows_skipped", plan.rowsSkipped(),
+        "advice", plan.advice().orElse(""));
   }
 
   static Map<String, Object> group(AggregateGroup group) {

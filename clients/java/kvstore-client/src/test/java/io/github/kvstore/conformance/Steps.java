@@ -9,7 +9,6 @@ import io.github.kvstore.client.Change;
 import io.github.kvstore.client.DecodingException;
 import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.IndexInfo;
-import io.github.kvstore.client.IndexStats;
 import io.github.kvstore.client.InvalidArgumentException;
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
@@ -18,7 +17,7 @@ import io.github.kvstore.client.LeaseInfo;
 import io.github.kvstore.client.Page;
 import io.github.kvstore.client.PutOptions;
 import io.github.kvstore.client.QueryOptions;
-import io.github.kvstore.client.QueryProfile;
+import io.github.kvstore.client.QueryPlan;
 import io.github.kvstore.client.Transaction;
 import io.github.kvstore.client.Txn;
 import io.github.kvstore.client.TxnResult;
@@ -238,10 +237,10 @@ final class Steps implements AutoCloseable {
     return blocking ? client.aggregate(range, options) : await(async.aggregate(range, options));
   }
 
-  private QueryProfile explain(Fields step) {
+  private QueryPlan explain(Fields step) {
     KeyRange range = Arguments.keyRange(step);
     var options = Arguments.queryOptions(step);
-    return blocking ? client.profile(range, options) : await(async.profile(range, options));
+    return blocking ? client.explain(range, options) : await(async.explain(range, options));
   }
 
   private IndexInfo createIndex(Fields step) {
@@ -250,9 +249,9 @@ final class Steps implements AutoCloseable {
     return blocking ? client.createIndex(name, options) : await(async.createIndex(name, options));
   }
 
-  private Optional<IndexStats> findIndex(String name) {
-    List<IndexStats> indexes = blocking ? client.indexStats() : await(async.indexStats());
-    return indexes.stream().filter(stats -> stats.index().name().equals(name)).findFirst();
+  private Optional<IndexInfo> findIndex(String name) {
+    List<IndexInfo> indexes = blocking ? client.listIndexes() : await(async.listIndexes());
+    return indexes.stream().filter(index -> index.name().equals(name)).findFirst();
   }
 
   private boolean dropIndex(String name) {

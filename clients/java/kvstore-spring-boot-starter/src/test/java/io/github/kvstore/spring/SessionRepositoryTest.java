@@ -11,7 +11,7 @@ import io.github.kvstore.client.KvClient;
 import io.github.kvstore.client.KvTest;
 import io.github.kvstore.client.KvTestServer;
 import io.github.kvstore.client.QueryOptions;
-import io.github.kvstore.client.QueryProfile;
+import io.github.kvstore.client.QueryPlan;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -262,8 +262,8 @@ class SessionRepositoryTest {
   private long rowsExaminedBySearch(String user) {
     long rows = 0;
     for (FieldTest[] filter : KvSessionRepository.searchFilters(user)) {
-      QueryProfile profile = client.profile(KeyRange.prefix(prefix), QueryOptions.filter(filter));
-      rows += profile.plan().rowsExamined() + profile.entriesExamined();
+      QueryPlan plan = client.explain(KeyRange.prefix(prefix), QueryOptions.filter(filter));
+      rows += plan.rowsExamined() + plan.entriesExamined();
     }
     return rows;
   }
