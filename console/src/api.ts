@@ -47,19 +47,19 @@ export const security = createClient(SecurityService, transport);
 /** The generated stubs behind `kv`, for single pages and streams. They do not retry. */
 export const kvService = createClient(KvService, transport);
 
-/** The client for queries and indexes, which need cluster version 4. It does not retry. */
+/** The client for queries and indexes. It does not retry. */
 export const queryService = createClient(QueryService, transport);
 
-/** The client for history policies and versions, which need cluster version 6. It does not retry. */
+/** The client for history policies and versions. It does not retry. */
 export const historyService = createClient(HistoryService, transport);
 
-/** The client for counts of versions, which need cluster version 7. It does not retry. */
+/** The client for counts of versions. It does not retry. */
 export const pastStateService = createClient(PastStateService, transport);
 
-/** The client for totals, which need cluster version 6. It does not retry. */
+/** The client for totals. It does not retry. */
 export const aggregationService = createClient(AggregationService, transport);
 
-/** The client for usage, activity and quotas, which need cluster version 6. It does not retry. */
+/** The client for usage, activity and quotas. It does not retry. */
 export const usageService = createClient(UsageService, transport);
 
 /** Converts anything that a call throws to a KvError. */
@@ -70,18 +70,6 @@ export function errorOf(thrown: unknown): KvError {
 /** True if the error is transient, so that a retry may succeed. */
 export function passes({ kind }: KvError): boolean {
   return kind === "unavailable" || kind === "overloaded" || kind === "deadline-exceeded";
-}
-
-/** Returns `undefined` if the node runs an older release that does not implement the call. */
-export async function ifImplemented<T>(call: Promise<T>): Promise<T | undefined> {
-  try {
-    return await call;
-  } catch (thrown) {
-    if (errorOf(thrown).code === "UNIMPLEMENTED") {
-      return undefined;
-    }
-    throw thrown;
-  }
 }
 
 const ADVICE: Record<string, string> = {

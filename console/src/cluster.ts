@@ -42,8 +42,7 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
     admin.listNodes({}, limit),
     admin.listShards({}, { ...limit, timeoutMs: FAN_OUT_TIMEOUT_MS }),
     maintenance.getClusterHealth({ allLinks: true }, limit).catch((thrown: unknown) => {
-      // During an upgrade, a load balancer may send the call to a node of an older release.
-      if (!["UNIMPLEMENTED", "PERMISSION_DENIED"].includes(errorOf(thrown).code)) {
+      if (errorOf(thrown).code !== "PERMISSION_DENIED") {
         throw thrown;
       }
       return undefined;

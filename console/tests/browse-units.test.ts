@@ -16,7 +16,6 @@ import {
   withOtherType,
 } from "../src/browse/filter.js";
 import { compareKeys, scopesOf, suggestDelimiter } from "../src/browse/keys.js";
-import { withFolders } from "../src/browse/legacy.js";
 import {
   advance,
   applyChanges,
@@ -25,6 +24,7 @@ import {
   type Query,
   UNREAD,
 } from "../src/browse/listing.js";
+import type { Source } from "../src/browse/source.js";
 import { ITERATIONS } from "./support/json.js";
 
 const SEED = Number(process.env.SEED ?? 46);
@@ -57,24 +57,36 @@ function word(alphabet: string): string {
 const item = (key: string, version = 5n) => create(ItemSchema, { key, version });
 const bytewise = (a: string, b: string) => Buffer.compare(Buffer.from(a), Buffer.from(b));
 
-/** A node without delimiter support. `keys` must be sorted. */
-function store(keys: string[]) {
+/** Emulates the Range of a node. `keys` must be sorted. */
+function store(keys: string[]): Source {
   return {
-    range: withFolders(async ({ prefix, startKey = "", endKey, reverse, pageToken, limit }) => {
-      const found = keys.filter(
-        (key) =>
-          key.startsWith(prefix) &&
-          compareKeys(key, startKey) >= 0 &&
-          (!endKey || compareKeys(key, endKey) < 0),
-      );
+    async range({ prefix, delimiter, startKey = "", endKey, reverse, pageToken, limit }) {
+      const folders = new Set<string>();
+      const names = keys
+        .filter(
+          (key) =>
+            key.startsWith(prefix) &&
+            compareKeys(key, startKey) >= 0 &&
+            (!endKey || compareKeys(key, endKey) < 0),
+        )
+        .map((key) => {
+          const at = delimiter ? key.indexOf(delimiter, prefix.length) : -1;
+          if (!delimiter || at < 0) {
+            return key;
+          }
+          const folder = key.slice(0, at + delimiter.length);
+          folders.add(folder);
+          return folder;
+        });
+      const found = [...new Set(names)];
       const end = Number(pageToken) + limit;
       const page = (reverse ? found.reverse() : found).slice(end - limit, end);
       return {
-        items: page.map((key) => item(key)),
-        prefixes: [],
+        items: page.filter((name) => !folders.has(name)).map((key) => item(key)),
+        prefixes: page.filter((name) => folders.has(name)),
         nextPageToken: end < found.length ? String(end) : "",
       };
-    }),
+    },
     async *values(wanted: string[]) {
       yield wanted.map((key) => item(key));
     },
@@ -122,12 +134,6 @@ test(`pages list every key once, in both directions (seed ${SEED})`, async () =>
     });
     assert.deepEqual(seen, query.reverse ? expected.reverse() : expected, JSON.stringify(query));
   }
-});
-
-test("without delimiter support, a large folder costs one request", async () => {
-  const keys = Array.from({ length: 5_000 }, (_, n) => `${n % 3}/${n}`).sort();
-  const { received, requests } = await read(keys, { ...ALL, delimiter: "/" });
-  assert.deepEqual([received, requests], [3, 4]);
 });
 
 test("changes apply only within the page, and never replace a newer version", () => {

@@ -311,20 +311,6 @@ test("live mode keeps one page under a flood, and converges", () =>
     await page.getByText("19,850 keys").waitFor();
   }));
 
-test("below cluster version 3, folders work and filters are unavailable", () =>
-  cluster.visit("icon.svg", async (page) => {
-    // An empty gRPC-Web message and its trailer: a ring without a cluster version.
-    const body = Buffer.from("\0\0\0\0\0\x80\0\0\0\x0dgrpc-status:0", "latin1");
-    await page.route("**/GetRing", (route) =>
-      route.fulfill({ contentType: "application/grpc-web+proto", body }),
-    );
-    await page.goto(`${cluster.url}#/keys`);
-    await folder(page, "users/").click();
-    await keyLink(page, "users/1040").waitFor();
-    await page.getByText("need cluster version 3").waitFor();
-    assert.ok(await button(page, "Filter by field").isDisabled());
-  }));
-
 /** Returns the milliseconds from the start of the page load until row 100 is painted. */
 function paintTime(page: Page): Promise<number> {
   return page.evaluate(async () => {

@@ -206,18 +206,3 @@ test("a destructive event is labelled, and stays listed after a page of routine 
     await assertAccessible(page);
   });
 });
-
-test("a node of an older release causes no errors", () =>
-  cluster.visit("#/keys", async (page) => {
-    await page.route(/\/(ListEvents|GetContinuousBackup)$/, (route) =>
-      route.fulfill({
-        contentType: "application/grpc-web+proto",
-        headers: { "grpc-status": "12" },
-      }),
-    );
-    await page.getByRole("link", { name: "Events" }).click();
-    await page.getByText("does not record events").waitFor();
-    await page.getByRole("link", { name: "Backups" }).click();
-    await page.getByText("Latest backup").waitFor();
-    assert.doesNotMatch(await page.locator("main").innerText(), /Continuous|UNIMPLEMENTED/);
-  }));

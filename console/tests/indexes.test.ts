@@ -6,11 +6,7 @@ import { after, test } from "node:test";
 
 import type { Locator, Page } from "playwright-core";
 
-import {
-  GetRingResponseSchema,
-  ListIndexesResponseSchema,
-  QueryResponseSchema,
-} from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { ListIndexesResponseSchema } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { assertAccessible, eventually, MARKUP, respond, startCluster } from "./support/index.js";
 
 const cluster = await startCluster({ auth: true });
@@ -302,24 +298,6 @@ test("a chosen index is used and counted, or its error is shown", async () => {
   });
 });
 
-test("query options fail on an older node or cluster instead of being ignored", () =>
-  cluster.visit("icon.svg", async (page) => {
-    const view = `${cluster.url}#/keys?prefix=orders/&sort=total`;
-    await respond(page, "Query", QueryResponseSchema, { items: [{ key: "orders/old" }] });
-    for (const option of ["%0Astatus", "&nocase=total", "&index=i"]) {
-      await page.goto(`${view}&order=desc`);
-      await shows(page, named("old"));
-      await page.goto(view + option);
-      await page.getByText("ignores the query's options").waitFor();
-      await shows(page, []);
-    }
-
-    await respond(page, "GetRing", GetRingResponseSchema, { clusterVersion: 4 });
-    await page.reload();
-    await page.getByText("need cluster version 5").waitFor();
-    assert.equal(await button(page, "Options").count(), 0);
-  }));
-
 test("live mode keeps a sorted page in order", async () => {
   await createIndex("by-score", "players/", "score");
   await kv.batchPut(new Map(["a", "b"].map((name, score) => [`players/${name}`, { score }])));
@@ -453,28 +431,3 @@ test("other users see their indexes and the missing command, but cannot change t
     { as: "prefix" },
   );
 });
-
-test("below cluster version 4, filters work and nothing calls the query service", () =>
-  cluster.visit("icon.svg", async (page) => {
-    const calls: string[] = [];
-    page.on("request", (request) => calls.push(request.url()));
-    await respond(page, "GetRing", GetRingResponseSchema, { clusterVersion: 3 });
-
-    await page.goto(`${cluster.url}#/indexes`);
-    await page.getByText("Indexes need cluster version 4").waitFor();
-    assert.equal(await button(page, "New index").count(), 0);
-
-    await page.goto(`${cluster.url}#/keys?prefix=orders/&where=total<1`);
-    await shows(page, BY_TOTAL.slice(0, 1));
-    assert.equal(await page.locator("thead button").count(), 0);
-
-    await page.goto(`${cluster.url}#/keys?prefix=orders/&sort=total`);
-    await page.getByText("Sorting needs cluster version 4").waitFor();
-    await page.goto(`${cluster.url}#/keys?prefix=orders/&where=tags contains "gift"`);
-    await page.getByText("This filter cannot be applied, because").waitFor();
-    assert.equal(await page.getByRole("button", { name: "Delete" }).count(), 0);
-    assert.deepEqual(
-      calls.filter((url) => url.includes("QueryService")),
-      [],
-    );
-  }));

@@ -5,11 +5,7 @@ import { after, test } from "node:test";
 
 import type { Page } from "playwright-core";
 
-import {
-  GetRingResponseSchema,
-  ListHistoryPoliciesResponseSchema,
-  PlanRollbackResponseSchema,
-} from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { PlanRollbackResponseSchema } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { keyHistory } from "../../clients/typescript/src/history.js";
 import {
   assertAccessible,
@@ -267,35 +263,3 @@ test("a quota says what it blocks, and a full tenant is freed by following its e
     await eventually(() => kv.put("full/a/3", 42));
   });
 });
-
-test("at cluster version 6, dialogs say what is unavailable and send no newer request", () =>
-  cluster.visit("icon.svg", async (page) => {
-    const calls: string[] = [];
-    page.on("request", (request) => calls.push(request.url()));
-    await respond(page, "GetRing", GetRingResponseSchema, { clusterVersion: 6 });
-    await respond(page, "ListHistoryPolicies", ListHistoryPoliciesResponseSchema, {
-      policies: [{ prefix: "old/", versions: 20, keepSeconds: 60, ready: true }],
-    });
-
-    await page.goto(`${cluster.url}#/history?tab=policies`);
-    await click(page, "Change the limits for old/");
-    await page.getByLabel("Versions per key").fill("2");
-    await shows(page, "Counting them needs cluster version 7");
-    assert.ok(!(await disabled(page, "Save")));
-    await confirm(page, "Cancel");
-
-    await click(page, "Enable history");
-    await click(page, "Pattern");
-    await shows(page, "Patterns need cluster version 7");
-    await confirm(page, "Cancel");
-
-    await click(page, "Purge…");
-    await click(page, "A prefix");
-    await page.getByLabel("Key prefix", { exact: true }).fill("old/");
-    await shows(page, "Purging a prefix needs cluster version 7");
-    assert.ok(await disabled(page, "Purge"));
-    assert.deepEqual(
-      calls.filter((url) => url.endsWith("CountVersions")),
-      [],
-    );
-  }));

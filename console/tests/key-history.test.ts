@@ -5,9 +5,8 @@ import { after, test } from "node:test";
 
 import type { Page } from "playwright-core";
 
-import { GetRingResponseSchema } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { keyHistory } from "../../clients/typescript/src/history.js";
-import { assertAccessible, eventually, respond, startCluster } from "./support/index.js";
+import { assertAccessible, eventually, startCluster } from "./support/index.js";
 
 const cluster = await startCluster({ auth: true });
 after(() => cluster.stop());
@@ -250,20 +249,3 @@ test("the timeline pages to a binary version, and restores its bytes", async () 
     assert.deepEqual((await kv.get("files/a"))?.raw, data);
   });
 });
-
-test("below cluster version 6, nothing calls the history service", () =>
-  cluster.visit("icon.svg", async (page) => {
-    const calls: string[] = [];
-    page.on("request", (request) => calls.push(request.url()));
-    await respond(page, "GetRing", GetRingResponseSchema, { clusterVersion: 5 });
-
-    await page.goto(`${cluster.url}#/document?key=missing`);
-    await shows(page, "There is no document");
-    await link(page, "History").click();
-    await shows(page, "History needs cluster version 6");
-    assert.equal(await button(page, "Enable history").count(), 0);
-    assert.deepEqual(
-      calls.filter((url) => url.includes("HistoryService")),
-      [],
-    );
-  }));

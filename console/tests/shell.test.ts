@@ -75,11 +75,12 @@ test("the skip link, the search and the navigation work by keyboard", () =>
 test("the heading keeps the focus when a slow page finishes loading", () =>
   cluster.visit("#/nowhere", async (page) => {
     await page.getByRole("heading", { name: "Page not found" }).waitFor();
-    const loading = focused(page, "Documents");
-    await page.route("**/GetRing", (route) => loading.then(() => route.continue()));
-    await page.evaluate(() => location.assign("#/keys?prefix=users/"));
+    const loading = focused(page, "Indexes");
+    await page.route("**/pages.js*", (route) => loading.then(() => route.continue()));
+    await page.evaluate(() => location.assign("#/indexes"));
     await loading;
-    await focused(page, "users/");
+    await page.getByRole("button", { name: "New index" }).waitFor();
+    await focused(page, "Indexes");
   }));
 
 test("the sidebar becomes a menu at phone width", () =>

@@ -32,8 +32,6 @@ async function stubCluster(
     id: `n${n + 1}`,
     state: "up",
     zone: `zone-${n % 3}`,
-    release: "0.2.0",
-    newestVersion: 2,
   }));
   const shards = Array.from({ length }, (_, id) => {
     const voters = [0, 1, 2].map((offset) => `n${((id + offset) % size) + 1}`);
@@ -69,7 +67,7 @@ test("a standalone node can be checked, but not drained", () =>
     }
   }));
 
-test("the map shows a move and the split", () =>
+test("the map shows a move", () =>
   cluster.visit("#/cluster", async (page) => {
     const change = { from: "n1", to: "n4", step: "copying", progress: 0.42, secondsLeft: 90 };
     await stubCluster(page, 5, 16, { change });
@@ -77,8 +75,6 @@ test("the map shows a move and the split", () =>
     await page.getByLabel("Replicas on n4").getByLabel("Shard #0, learner, incoming").waitFor();
     await page.getByText("42 %, 1 min 30 s left").waitFor();
     await assertAccessible(page, "move");
-    await stubCluster(page, 4, 1, { change: { step: "splitting", progress: 0.5 } });
-    await page.getByRole("progressbar", { name: "Resharding" }).waitFor();
   }));
 
 test("the map shows each link, and a node behind a broken link is not down", () =>
@@ -149,14 +145,4 @@ test("a failed check names the faulty replica, and a node's page shows its alarm
     await page.getByText("n2: a replica differed").waitFor();
     await page.getByRole("button", { name: "Drain n2" }).click();
     await page.getByText("Only 2 nodes would remain").waitFor();
-  }));
-
-test("the page of a node with an older release says why details are missing", () =>
-  cluster.visit("#/node?id=n2", async (page) => {
-    await page.route("**/InspectNode", (route) =>
-      route.fulfill({ contentType: "application/grpc-web+proto", headers: { "grpc-status": "9" } }),
-    );
-    await stubCluster(page, 3, 1);
-    await page.getByText("n2 runs an older release (0.2.0)").waitFor();
-    await page.getByRole("button", { name: "Shard #0, follower" }).waitFor();
   }));

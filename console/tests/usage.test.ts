@@ -5,10 +5,7 @@ import { after, test } from "node:test";
 
 import type { Page } from "playwright-core";
 
-import {
-  GetRingResponseSchema,
-  GetUsageResponseSchema,
-} from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { GetUsageResponseSchema } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import {
   assertAccessible,
   assertRows,
@@ -146,37 +143,4 @@ test("an administrator sets, overrides and deletes quotas, which a user can only
       await confirm(page, "Delete");
     }
     await page.getByText("No quotas").waitFor();
-  }));
-
-test("a cluster below version 6 receives no request that it could misread", () =>
-  cluster.visit("#/events", async (page) => {
-    await respond(page, "GetRing", GetRingResponseSchema, { clusterVersion: 5 });
-    const sent: string[] = [];
-    page.on("request", (request) => sent.push(request.url()));
-
-    for (const view of [
-      "usage",
-      "quotas",
-      "activity",
-      "keys?sum=a",
-      "keys?where=a>1&time=a",
-      "keys?where=a contains-any [1]",
-    ]) {
-      await page.goto(`${cluster.url}#/${view}`);
-      await page.reload();
-      await page.getByText(/needs? cluster version 6/).waitFor();
-    }
-
-    await page.goto(`${cluster.url}#/indexes`);
-    await click(page, "New index");
-    await click(page, "Pattern");
-    await page.getByLabel("Name").fill("a");
-    await page.getByLabel("Key pattern").fill("*/");
-    await page.getByLabel("Fields").fill("a");
-    await click(page, "Create index");
-    await page.getByText("need cluster version 6, but it is 5").waitFor();
-    assert.deepEqual(
-      sent.filter((url) => /UsageService|\/(Aggregate|Query|CreateIndex)$/.test(url)),
-      [],
-    );
   }));

@@ -8,7 +8,7 @@ import type {
   RestorableWindow,
   RestoreGap,
 } from "../../gen/kvstore/admin/v1/admin_pb.js";
-import { ifImplemented, maintenance } from "../api.js";
+import { maintenance } from "../api.js";
 import { type Loaded, usePolled } from "../load.js";
 import { count, exactTimestamp, span } from "../text.js";
 import { Badge, Button, Card, Failure, Notice, Table } from "../ui/index.js";
@@ -20,11 +20,10 @@ import { Snippet } from "./snippet.js";
 const POLL_MS = 10_000;
 const TIMEOUT_MS = 60_000;
 
-/** Needs the admin permission. The value stays undefined on a node of an older release. */
-export function useContinuousBackup(): Loaded<GetContinuousBackupResponse | undefined> {
+/** Needs the admin permission. */
+export function useContinuousBackup(): Loaded<GetContinuousBackupResponse> {
   return usePolled(
-    (signal) =>
-      ifImplemented(maintenance.getContinuousBackup({}, { signal, timeoutMs: TIMEOUT_MS })),
+    (signal) => maintenance.getContinuousBackup({}, { signal, timeoutMs: TIMEOUT_MS }),
     POLL_MS,
   );
 }
@@ -146,7 +145,6 @@ function Windows({
 }) {
   const rows = windows.flatMap(({ firstMs, lastMs, points }, index) => {
     const previous = lastPoint(windows.slice(0, index));
-    // An older node returns no `gaps`, so the periods come from the windows.
     const cause = gaps.find(({ untilMs }) => untilMs === firstMs)?.cause;
     return [
       previous !== undefined && previous < firstMs && (

@@ -9,7 +9,6 @@ import {
   formatTest,
   inferType,
   isArray,
-  isMembership,
   isUnary,
   type Operator,
   operandOf,
@@ -123,14 +122,9 @@ export function FilterForm(props: FormProps) {
   const names = [...fields.keys()].filter(
     (name) => !testsElements(chosenOperator) || fields.get(name)?.elements,
   );
-  const { source } = props.folders;
-  const operators = (Object.keys(OPERATORS) as Operator[]).filter((other) =>
-    other === "contains-any" ? source.tenants : source.indexes || !isMembership(other),
-  );
   const path = parsePath(field.trim());
   const known = path && fields.get(formatPath(path));
-  const operator =
-    chosenOperator ?? (known?.elements && operators.includes("contains") ? "contains" : "=");
+  const operator = chosenOperator ?? (known?.elements ? "contains" : "=");
   const list = takesList(operator);
   const samples = testsElements(operator) ? known?.elements : known?.values;
   const type = chosenType ?? inferType(input || ([...(samples ?? [])][0] ?? ""), samples);
@@ -141,7 +135,7 @@ export function FilterForm(props: FormProps) {
   // A whole test, such as `age>=18`, may also be typed in place of the field.
   const test = path && !problem ? { path, operator, operand } : parseTest(field.trim());
   const draft = test ?? (path && { path, operator, operand });
-  const hint = draft && operators.includes("contains") && arrayHint(fields, draft);
+  const hint = draft && arrayHint(fields, draft);
   const offered = names.filter(
     (name) => samples || name.toLowerCase().includes(field.trim().toLowerCase()),
   );
@@ -177,7 +171,7 @@ export function FilterForm(props: FormProps) {
             value={operator}
             onChange={(event) => setOperator(event.currentTarget.value as Operator)}
           >
-            {operators.map((value) => (
+            {(Object.keys(OPERATORS) as Operator[]).map((value) => (
               <option key={value} value={value}>
                 {OPERATORS[value]}
               </option>

@@ -36,13 +36,10 @@ export class Folders {
     const create = () =>
       new PagedRead<string[]>(this.#levelQueue, FOLDER_REQUESTS, async (last, signal) => {
         const known = last?.value ?? [];
-        const limit = source.queries
-          ? FOLDERS_PER_PAGE - (known.length % FOLDERS_PER_PAGE)
-          : FOLDERS_PER_PAGE;
-        const filter = source.queries ? NO_DOCUMENTS : [];
+        const limit = FOLDERS_PER_PAGE - (known.length % FOLDERS_PER_PAGE);
         const pageToken = last?.token ?? "";
         const { prefixes, nextPageToken } = await source.range(
-          { prefix, delimiter, filter, keysOnly: true, limit, pageToken },
+          { prefix, delimiter, filter: NO_DOCUMENTS, keysOnly: true, limit, pageToken },
           signal,
         );
         const value = [...known, ...prefixes];
@@ -53,19 +50,19 @@ export class Folders {
   }
 
   /** The number of keys with a readable prefix. It pauses after one request. */
-  count(prefix: string): PagedRead<number> | undefined {
+  count(prefix: string): PagedRead<number> {
     const create = () =>
       new PagedRead<number>(this.#countQueue, 1, async (last, signal) => {
         const request = { prefix, pageToken: last?.token ?? "" };
         const page = await kvService.count(request, { signal, timeoutMs: TIMEOUT_MS });
         return { value: (last?.value ?? 0) + Number(page.count), token: page.nextPageToken };
       });
-    return this.source.queries ? cached(this.#counts, prefix, create) : undefined;
+    return cached(this.#counts, prefix, create);
   }
 
   /** Starts a count of a search's matches, which is refreshed in place of the previous search's. */
-  matches(query: Query): PagedRead<number> | undefined {
-    this.#matches = this.source.queries ? countMatches(this.source, query) : undefined;
+  matches(query: Query): PagedRead<number> {
+    this.#matches = countMatches(this.source, query);
     return this.#matches;
   }
 

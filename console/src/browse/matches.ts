@@ -1,6 +1,6 @@
 // Counts the documents that match a search, across all pages of the table.
 
-import { kvService, queryService } from "../api.js";
+import { queryService } from "../api.js";
 import { matchesSearch, type Query } from "./listing.js";
 import { PagedRead, Queue } from "./paged.js";
 import { type Source, TIMEOUT_MS } from "./source.js";
@@ -43,8 +43,5 @@ async function countPage(
     return { ...page, count: page.items.filter(({ key }) => matchesSearch(query, key)).length };
   }
 
-  const call = { signal, timeoutMs: TIMEOUT_MS };
-  return source.indexes
-    ? queryService.query({ ...request, countOnly: true }, call)
-    : kvService.count(request, call);
+  return queryService.query({ ...request, countOnly: true }, { signal, timeoutMs: TIMEOUT_MS });
 }

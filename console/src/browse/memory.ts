@@ -11,8 +11,6 @@ interface Memory {
   /** The folders that are open in the tree. */
   readonly expanded: Set<string>;
   table?: { id: string; reader: Reader };
-  /** The cluster version, which determines the available reads. */
-  version?: number;
   /** The token of the page before each sorted page, because page tokens only lead forward. */
   readonly predecessors: Map<string, string>;
   /** The document that was opened from the table. */

@@ -24,9 +24,7 @@ export function QueryOptions(props: ControlProps & SampleProps) {
     <div class="browse-columns browse-options">
       <SortChoice {...props} />
       <CollationChoice {...props} collation="ignoreCase" legend="Ignore case in" />
-      {props.folders.source.tenants && (
-        <CollationChoice {...props} collation="asTime" legend="Compare as time" />
-      )}
+      <CollationChoice {...props} collation="asTime" legend="Compare as time" />
       <IndexChoice {...props} />
     </div>
   );

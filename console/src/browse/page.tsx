@@ -2,17 +2,9 @@
 
 import { Lock, Plus } from "lucide";
 import { useLayoutEffect, useMemo, useState } from "preact/hooks";
-import { kvService } from "../api.js";
-import {
-  FIELDS_MAX,
-  fieldName,
-  INDEXES_VERSION,
-  QUERY_OPTIONS_VERSION,
-  TENANTS_VERSION,
-} from "../indexes/definition.js";
+import { FIELDS_MAX, fieldName } from "../indexes/definition.js";
 import { apiExpression } from "../indexes/expression.js";
 import { IndexNeeded, needsIndex } from "../indexes/needed.js";
-import { usePolled } from "../load.js";
 import { keyCommand, keyText } from "../notation.js";
 import { address, go } from "../route.js";
 import { WithPages } from "../shell/lazy.js";
@@ -24,7 +16,6 @@ import {
   CliHint,
   Empty,
   Failure,
-  Loading,
   Notice,
   PageHeader,
   type PageProps,
@@ -38,55 +29,24 @@ import { Folders } from "./folders.js";
 import { scopesOf } from "./keys.js";
 import { isFiltered, PAGE_ROWS, type Query } from "./listing.js";
 import { LiveChanges } from "./live.js";
-import { bindMemory, memory } from "./memory.js";
+import { bindMemory } from "./memory.js";
 import { addressOf, collationsOf, isSearch, NO_TOTALS, type Params, paramsOf } from "./params.js";
 import { Results } from "./results.js";
-import { createSource, TIMEOUT_MS, usesOptions } from "./source.js";
+import { createSource } from "./source.js";
 import { Subfolders } from "./subfolders.js";
 import { Toolbar } from "./toolbar.js";
 import { Tree } from "./tree.js";
 import { useReader } from "./use-reader.js";
 import "./browse.css";
 
-const VERSION_POLL_MS = 30_000;
-
-export function BrowsePage(props: PageProps) {
-  bindMemory(props.session);
-  // Release 0.2.0 would silently ignore a filter or a delimiter, so the version must be known first.
-  const {
-    value: version = memory.version,
-    failure,
-    again,
-  } = usePolled(async (signal) => {
-    if ((memory.version ?? 0) < TENANTS_VERSION) {
-      const ring = await kvService.getRing({}, { signal, timeoutMs: TIMEOUT_MS });
-      memory.version = Math.max(memory.version ?? 0, ring.clusterVersion);
-    }
-    return memory.version;
-  }, VERSION_POLL_MS);
-  if (version !== undefined) {
-    return <Browser {...props} version={version} />;
-  }
-  return (
-    <>
-      <PageHeader title="Documents" />
-      {failure ? <Failure error={failure} retry={again} /> : <Loading />}
-    </>
-  );
-}
-
-function Browser({ route, session, version }: PageProps & { version: number }) {
+export function BrowsePage({ route, session }: PageProps) {
+  bindMemory(session);
   const params = paramsOf(route);
   const { prefix, delimiter, search, where, index } = params;
-  const folders = useMemo(
-    () => new Folders(createSource(version), delimiter),
-    [version, delimiter, session],
-  );
-  const { queries, indexes } = folders.source;
+  const folders = useMemo(() => new Folders(createSource(), delimiter), [delimiter, session]);
   const filter = where.flatMap((text) => parseTest(text) ?? []);
   const tests = requestTests(filter);
-  const needsUpgrade = tests.membership.length > 0 && !indexes;
-  const badFilter = filter.length < where.length || (filter.length > 0 && !queries) || needsUpgrade;
+  const invalid = filter.length < where.length;
 
   const sort = params.sort.flatMap(({ field, descending }) => {
     const path = parsePath(field);
@@ -94,17 +54,12 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
   });
   const { ignoreCase, asTime } = collationsOf({ ...params, ...NO_TOTALS });
   const badSort = sort.length < params.sort.length || sort.length > FIELDS_MAX;
-  const badOptions = usesOptions({ sort, ignoreCase, index }) && !folders.source.options;
-  const containsAny = filter.some(({ operator }) => operator === "contains-any");
-  const unsupported =
-    (containsAny || asTime.length > 0 || params.totals) && !folders.source.tenants;
-  const invalid = badFilter || badOptions || unsupported;
 
   const alwaysFlat = isSearch(params) || sort.length > 0 || index !== "";
   const recursive = params.flat || alwaysFlat || delimiter === "";
   const start = params.contains ? prefix : prefix + search;
   const searchable = scopesOf(prefix, session.read).length > 0;
-  const sortable = indexes && session.canRead(start);
+  const sortable = session.canRead(start);
   const unsortable = badSort || (sort.length > 0 && !sortable);
   const query: Query = {
     prefix: start,
@@ -177,32 +132,8 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
         </div>
         <div class="browse-main">
           {searchable && <Toolbar {...shared} items={items} refresh={refresh} />}
-          {!queries && (
-            <Notice>
-              Filters and counts need cluster version 3. Finish the upgrade to use them.
-            </Notice>
-          )}
-          {badOptions && (
-            <Notice tone="bad">
-              Sorting by several fields, ignoring case and choosing an index need cluster version{" "}
-              {QUERY_OPTIONS_VERSION}. Finish the upgrade, or remove them.
-            </Notice>
-          )}
-          {unsupported && (
-            <Notice tone="bad">
-              Times, totals and “contains any” need cluster version {TENANTS_VERSION}. Finish the
-              upgrade, or remove them.
-            </Notice>
-          )}
-          {badFilter && (
-            <Notice tone="bad">
-              This filter cannot be applied
-              {needsUpgrade &&
-                `, because “contains” and “in” need cluster version ${INDEXES_VERSION}`}
-              . Edit or remove it.
-            </Notice>
-          )}
-          {unsortable && searchable && <Notice tone="bad">{sortProblem(indexes, sortable)}</Notice>}
+          {invalid && <Notice tone="bad">This filter cannot be applied. Edit or remove it.</Notice>}
+          {unsortable && searchable && <Notice tone="bad">{sortProblem(sortable)}</Notice>}
           {/* Neither a build nor a new index helps if the chosen index is unsuitable. */}
           {reader.failure && index === "" && needsIndex(reader.failure) ? (
             <IndexNeeded
@@ -253,10 +184,7 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
   );
 }
 
-function sortProblem(indexes: boolean, sortable: boolean): string {
-  if (!indexes) {
-    return `Sorting needs cluster version ${INDEXES_VERSION}. Finish the upgrade, or remove the sort.`;
-  }
+function sortProblem(sortable: boolean): string {
   return sortable
     ? `A sort needs 1 to ${FIELDS_MAX} valid fields. Remove the others.`
     : "Sorting needs the permission to read this whole folder. Open one of your folders, or remove the sort.";

@@ -111,7 +111,6 @@ function summary({ params, reader: { listing, reading } }: ResultsProps): string
   if (!resume) {
     return more || params.after || params.before ? `${found} on this page` : found;
   }
-  // Below cluster version 4, the server does not report how many documents a filter has examined.
   const progress =
     params.where.length > 0
       ? `${count(requests)} ${requests === 1 ? "batch" : "batches"} of keys`

@@ -1,4 +1,4 @@
-// The reads of the data browser, adapted to the cluster's version and limits.
+// The reads of the data browser, adapted to the cluster's limits.
 
 import type {
   FieldTest,
@@ -7,17 +7,8 @@ import type {
   QueryPlan,
   RangeResponse,
 } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { errorOf, KvError, kvService, queryService } from "../api.js";
-import { INDEXES_VERSION, QUERY_OPTIONS_VERSION, TENANTS_VERSION } from "../indexes/definition.js";
-import { withFolders } from "./legacy.js";
+import { errorOf, kvService, queryService } from "../api.js";
 import { PAGE_ROWS } from "./listing.js";
-
-/** The cluster version that adds filters, delimiters and counts. */
-const FILTERS_VERSION = 3;
-/** The `queryVersion` of a node that applies `sort`, `ignoreCase` and `index`. */
-const QUERY_VERSION = 2;
-/** The `queryVersion` of a node that also applies `asTime`. */
-const TIME_QUERY_VERSION = 3;
 
 export const TIMEOUT_MS = 15_000;
 export const RETRY_MS = 1_000;
@@ -38,7 +29,7 @@ interface Request {
   ignoreCase?: string[];
   asTime?: string[];
   index?: string;
-  /** Also returns the plan, if the cluster supports indexes. Cannot be combined with `delimiter`. */
+  /** Also returns the plan. Cannot be combined with `delimiter`. */
   explain?: boolean;
 }
 
@@ -47,14 +38,6 @@ type Page = Pick<RangeResponse, "items" | "prefixes" | "nextPageToken"> & {
 };
 
 export interface Source {
-  /** True if the cluster supports filters and counts. */
-  readonly queries: boolean;
-  /** True if the cluster supports sorting, membership tests and plans. */
-  readonly indexes: boolean;
-  /** True if a query can sort by several fields, ignore case and name its index. */
-  readonly options: boolean;
-  /** True if the cluster supports times, `contains-any` and totals. */
-  readonly tenants: boolean;
   range(request: Request, signal: AbortSignal): Promise<Page>;
   /** Reads the values of keys, in batches that fit a response. */
   values(keys: string[], signal: AbortSignal): AsyncIterable<Item[]>;
@@ -68,55 +51,24 @@ function reduced(size: number, thrown: unknown): number {
   return Math.ceil(size / 5);
 }
 
-/** True if a query needs a source with `options`. */
-export function usesOptions({ sort = [], ignoreCase = [], index = "" }: Partial<Request>): boolean {
-  return sort.length > 1 || ignoreCase.length > 0 || index !== "";
-}
-
-function requiredQueryVersion(request: Request): number {
-  if (request.asTime?.length) {
-    return TIME_QUERY_VERSION;
-  }
-  return usesOptions(request) ? QUERY_VERSION : 0;
-}
-
-/** Uses Query for everything that Range would ignore. */
+/** Uses Query for everything that Range does not support. */
 async function readPage(request: Request, signal: AbortSignal): Promise<Page> {
-  const { sort = [], ...rest } = request;
+  const { membership, sort, ignoreCase, asTime, index, explain } = request;
   const call = { signal, timeoutMs: TIMEOUT_MS };
-  const required = requiredQueryVersion(request);
-  if (sort.length === 0 && !rest.membership?.length && !rest.explain && required === 0) {
-    return kvService.range(rest, call);
-  }
-
-  // `orderBy` gives the same order for one field, and release 0.4.0 supports it too.
-  const [first = ""] = sort;
-  const order =
-    sort.length === 1
-      ? { orderBy: first.replace(/^-/, ""), reverse: first.startsWith("-") }
-      : { sort };
-  const response = await queryService.query({ ...rest, ...order }, call);
-
-  if (response.queryVersion < required) {
-    const message = "This node's release ignores the query's options. Upgrade it, or remove them.";
-    throw new KvError("unsupported", "FAILED_PRECONDITION", "", message);
-  }
-  return { ...response, prefixes: [] };
+  const needsQuery =
+    explain || index || [membership, sort, ignoreCase, asTime].some((list) => list?.length);
+  return needsQuery
+    ? { ...(await queryService.query(request, call)), prefixes: [] }
+    : kvService.range(request, call);
 }
 
-export function createSource(version: number): Source {
-  const queries = version >= FILTERS_VERSION;
-  const indexes = version >= INDEXES_VERSION;
-  const options = version >= QUERY_OPTIONS_VERSION;
-  const tenants = version >= TENANTS_VERSION;
-
+export function createSource(): Source {
   // An operator may have lowered `kvstore.limits.page-items`.
   let limitMax = Number.POSITIVE_INFINITY;
   const range: Source["range"] = async (request, signal) => {
-    const explain = indexes && request.explain === true;
     for (let limit = Math.min(request.limit, limitMax); ;) {
       try {
-        const page = await readPage({ ...request, limit, explain }, signal);
+        const page = await readPage({ ...request, limit }, signal);
         limitMax = limit < request.limit ? limit : limitMax;
         return page;
       } catch (thrown) {
@@ -124,14 +76,7 @@ export function createSource(version: number): Source {
       }
     }
   };
-  return {
-    queries,
-    indexes,
-    options,
-    tenants,
-    range: queries ? range : withFolders(range),
-    values,
-  };
+  return { range, values };
 }
 
 async function* values(keys: string[], signal: AbortSignal): AsyncGenerator<Item[]> {

@@ -15,7 +15,7 @@ import type { SampleProps } from "./suggestions.js";
 import { OptionTerms, Term } from "./terms.js";
 
 export function Toolbar(props: ControlProps & SampleProps & { refresh(): void }) {
-  const { params, change, folders, refresh } = props;
+  const { params, change, refresh } = props;
   const { where, live, totals } = params;
   /** The test that the form edits. Empty for a new test. */
   const [edited, setEdited] = useState<string>();
@@ -35,29 +35,25 @@ export function Toolbar(props: ControlProps & SampleProps & { refresh(): void })
         <div class="row" ref={buttons}>
           <Button
             icon={ListFilter}
-            disabled={!folders.source.queries || where.length >= TERMS_MAX}
+            disabled={where.length >= TERMS_MAX}
             aria-expanded={edited !== undefined}
             onClick={() => setEdited(edited === undefined ? "" : undefined)}
           >
             Filter by field
           </Button>
-          {folders.source.options && (
-            <Popover icon={SlidersHorizontal} text="Options">
-              <QueryOptions {...props} />
-            </Popover>
-          )}
+          <Popover icon={SlidersHorizontal} text="Options">
+            <QueryOptions {...props} />
+          </Popover>
           <Popover icon={Columns3} text="Columns">
             <ColumnChoice {...props} />
           </Popover>
-          {(folders.source.tenants || totals) && (
-            <Button
-              icon={Sigma}
-              aria-pressed={totals}
-              onClick={() => change({ ...NO_TOTALS, totals: !totals })}
-            >
-              Totals
-            </Button>
-          )}
+          <Button
+            icon={Sigma}
+            aria-pressed={totals}
+            onClick={() => change({ ...NO_TOTALS, totals: !totals })}
+          >
+            Totals
+          </Button>
           <Button icon={Radio} aria-pressed={live} onClick={() => change({ live: !live })}>
             Live
           </Button>

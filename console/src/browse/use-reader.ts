@@ -14,7 +14,7 @@ export interface ReaderView extends ReaderState {
 }
 
 export function useReader(query: Query, folders: Folders, live: boolean): ReaderView {
-  const id = JSON.stringify([query, folders.source.queries, folders.source.indexes]);
+  const id = JSON.stringify(query);
   const reader = useMemo(() => {
     if (memory.table?.id !== id) {
       memory.table = { id, reader: new Reader(query) };

@@ -192,7 +192,7 @@ function StoredDocument({
           session={session}
         />
       )}
-      {catalog.value?.supported && !policy && !editing && <NoTimeline session={session} />}
+      {catalog.value && !etcdMode && !policy && !editing && <NoTimeline session={session} />}
       {catalog.failure && !catalog.value && !failure && !editing && (
         <Card title="History">
           <Failure error={catalog.failure} retry={catalog.again} />

@@ -1,13 +1,9 @@
 // Conditional writes. A write succeeds only if the key still has the version that the user saw.
 
-import { type Entry, errorOf, type KvError, kv, kvService } from "../api.js";
+import { type Entry, errorOf, type KvError, kv } from "../api.js";
 import { etcdMode } from "../notation.js";
 import { hex } from "./hex.js";
 import { type Content, contentOf } from "./layout.js";
-
-/** The cluster version that introduced `keep_ttl` and Touch. */
-const KEEP_TTL_VERSION = 3;
-const RING_TIMEOUT_MS = 5_000;
 
 /** The state of a key that a write replaces. */
 export interface Base {
@@ -52,7 +48,7 @@ export function newRequestId(): string {
 }
 
 /** Returns a function that sends the same request on every call, and so applies it at most once. */
-async function prepare(write: Write): Promise<() => Promise<bigint>> {
+function prepare(write: Write): () => Promise<bigint> {
   const { key, base, content, expiry, comment } = write;
   const conditions = { ifVersion: base.version, requestId: newRequestId() };
   const put = (lifetime: Parameters<typeof kv.putText>[2]) => () =>
@@ -63,18 +59,11 @@ async function prepare(write: Write): Promise<() => Promise<bigint>> {
   if (base.version === 0n) {
     return put({ ttl });
   }
-  const { clusterVersion } = await kvService.getRing({}, { timeoutMs: RING_TIMEOUT_MS });
-  const upgraded = clusterVersion >= KEEP_TTL_VERSION;
   if (expiry !== "keep") {
-    return upgraded && isTouch(write) ? () => kv.touch(key, ttl ?? null, conditions) : put({ ttl });
+    return isTouch(write) ? () => kv.touch(key, ttl ?? null, conditions) : put({ ttl });
   }
-  if (upgraded || !base.entry) {
-    // This is needed even if the key had no TTL, because Touch adds one without a new version.
-    return put({ keepTtl: true });
-  }
-  // An older cluster has no Touch, so the version condition also protects the remaining TTL.
-  const now = await kv.get(key);
-  return put(now?.lease === undefined ? { ttl: now?.ttl } : { lease: now.lease });
+  // This is needed even if the key had no TTL, because Touch adds one without a new version.
+  return put({ keepTtl: true });
 }
 
 /** Sends writes. Repeating a write whose outcome is unknown reuses its request id. */
@@ -89,7 +78,7 @@ export class Writer {
 
   /** Returns the key's new version. */
   async send(write: Write): Promise<bigint> {
-    const send = (this.isUnresolved(write) && this.#unresolved?.send) || (await prepare(write));
+    const send = (this.isUnresolved(write) && this.#unresolved?.send) || prepare(write);
     try {
       return await send();
     } catch (thrown) {

@@ -1,7 +1,5 @@
 // Identifies the events that remove or overwrite data, and lists them however old they are.
 
-import { Code, ConnectError } from "@connectrpc/connect";
-
 import type { ClusterEvent, ListEventsResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { deletedNothing } from "./scope.js";
 
@@ -27,14 +25,6 @@ export function isDestructive({ kind, details }: Pick<ClusterEvent, "kind" | "de
   return RULES.get(kind)?.(details) ?? false;
 }
 
-/** Behind a load balancer, a node of an older release may respond, and rejects a newer kind. */
-function skipUnknownKind(thrown: unknown): never[] {
-  if (ConnectError.from(thrown).code !== Code.InvalidArgument) {
-    throw thrown;
-  }
-  return [];
-}
-
 /** Returns the recent events of `kind`, or of all kinds if it is empty, and older destructive events. */
 export async function listEvents(
   list: (request: { limit: number; kinds: string[] }) => Promise<ListEventsResponse>,
@@ -47,8 +37,8 @@ export async function listEvents(
 
   // Each kind has its own request, so that a flood of one kind cannot use up another's limit.
   const kinds = [...RULES.keys()].filter((id) => !kind || id === kind);
-  const requests = kinds.map((id) => list({ limit: KIND_MAX, kinds: [id] }).catch(skipUnknownKind));
-  const lists = (await Promise.all(requests)).flat();
+  const requests = kinds.map((id) => list({ limit: KIND_MAX, kinds: [id] }));
+  const lists = await Promise.all(requests);
   const destructive = lists.flatMap(({ events }) => events.filter(isDestructive));
   const routine = recent.events.filter((event) => !isDestructive(event));
   const events = [...destructive, ...routine].sort((left, right) =>

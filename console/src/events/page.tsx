@@ -4,7 +4,7 @@ import { ScrollText, TriangleAlert } from "lucide";
 import { useState } from "preact/hooks";
 
 import type { ClusterEvent } from "../../gen/kvstore/admin/v1/admin_pb.js";
-import { ifImplemented, maintenance } from "../api.js";
+import { maintenance } from "../api.js";
 import { usePolled } from "../load.js";
 import { FAN_OUT_TIMEOUT_MS } from "../observed.js";
 import { go } from "../route.js";
@@ -47,13 +47,11 @@ const kindName = (kind: string): string => KINDS.get(kind) ?? visible(kind);
 
 export function EventsPage({ route, session: { admin } }: PageProps) {
   const kind = route.field("kind");
-  const { value, failure, loading, again } = usePolled(
+  const { value, failure, again } = usePolled(
     (signal) =>
-      ifImplemented(
-        listEvents(
-          (request) => maintenance.listEvents(request, { signal, timeoutMs: FAN_OUT_TIMEOUT_MS }),
-          kind,
-        ),
+      listEvents(
+        (request) => maintenance.listEvents(request, { signal, timeoutMs: FAN_OUT_TIMEOUT_MS }),
+        kind,
       ),
     POLL_MS,
     [kind, admin],
@@ -94,13 +92,7 @@ export function EventsPage({ route, session: { admin } }: PageProps) {
         }
       />
       <Failure error={failure} retry={again} />
-      {!value &&
-        !failure &&
-        (loading ? (
-          <Loading />
-        ) : (
-          <Notice>This node runs an older release, which does not record events.</Notice>
-        ))}
+      {!value && !failure && <Loading />}
       {value?.warning && (
         <Notice tone="warn">
           <strong>The list may be incomplete:</strong> {value.warning}

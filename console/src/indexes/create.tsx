@@ -2,11 +2,12 @@
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
+import { queryService } from "../api.js";
+import { TIMEOUT_MS } from "../browse/source.js";
 import { useAction } from "../load.js";
 import { Button, CliHint, Dialog, Failure, Field, toast } from "../ui/index.js";
 import { AllKeysChoice, KeysChoice } from "../ui/keys-choice.js";
 import { createCommand, type Draft, validate } from "./definition.js";
-import { createIndex } from "./request.js";
 
 const EMPTY: Draft = {
   name: "",
@@ -36,7 +37,9 @@ export function CreateDialog({ onWarning, onClose }: CreateProps) {
   const valid = Object.keys(problems).length === 0;
 
   const { run, busy, failure } = useAction(async () => {
-    const { created, warning } = await createIndex(definition);
+    const { created, warning } = await queryService.createIndex(definition, {
+      timeoutMs: TIMEOUT_MS,
+    });
     onWarning(warning);
     toast(created ? `Created index ${definition.name}` : "This index already exists");
     onClose();

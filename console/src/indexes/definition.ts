@@ -10,13 +10,6 @@ import {
   parseExpressions,
 } from "./expression.js";
 
-/** The cluster version that adds indexes, ordering and membership tests. */
-export const INDEXES_VERSION = 4;
-/** The cluster version that adds field expressions, and a query's `sort`, `ignoreCase` and `index`. */
-export const QUERY_OPTIONS_VERSION = 5;
-/** The cluster version that adds key patterns, times, `contains-any`, totals, usage and quotas. */
-export const TENANTS_VERSION = 6;
-
 /** The maximum number of fields in an index, and in a sort. */
 export const FIELDS_MAX = 4;
 

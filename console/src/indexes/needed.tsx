@@ -13,7 +13,6 @@ import { visible } from "../text.js";
 import { Button, Failure, Notice } from "../ui/index.js";
 import { createCommand, type Definition, parseCommand } from "./definition.js";
 import { BUILD_POLL_MS, BuildProgress } from "./progress.js";
-import { createIndex } from "./request.js";
 
 /** Limits the rate of queries if a replica still lacks an index that its leader reports as ready. */
 const RETRY_PAUSE_MS = 300;
@@ -118,7 +117,7 @@ function Command({ command }: { command: string }) {
 
 function Create(props: { label: string; definition: Definition; onCreated(name: string): void }) {
   const { run, busy, failure } = useAction(async () => {
-    await createIndex(props.definition);
+    await queryService.createIndex(props.definition, { timeoutMs: TIMEOUT_MS });
     props.onCreated(props.definition.name);
   });
   return (

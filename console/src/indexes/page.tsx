@@ -4,7 +4,7 @@ import { ListOrdered, Plus } from "lucide";
 import { useState } from "preact/hooks";
 
 import type { Index } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { ifImplemented, kvService, queryService } from "../api.js";
+import { queryService } from "../api.js";
 import { formatPath } from "../browse/fields.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { usePolled } from "../load.js";
@@ -25,34 +25,28 @@ import {
   toast,
 } from "../ui/index.js";
 import { CreateDialog } from "./create.js";
-import { fieldName, INDEXES_VERSION } from "./definition.js";
+import { fieldName } from "./definition.js";
 import { parseApiExpression } from "./expression.js";
 import { BUILD_POLL_MS, BuildProgress, IndexState } from "./progress.js";
 
 /** Longer than during a build, because each list queries every shard. */
 const IDLE_POLL_MS = 5_000;
 
-async function readIndexes(signal: AbortSignal): Promise<Index[] | "unsupported"> {
-  const call = { signal, timeoutMs: TIMEOUT_MS };
-  if ((await kvService.getRing({}, call)).clusterVersion < INDEXES_VERSION) {
-    return "unsupported";
-  }
-  return (await ifImplemented(queryService.listIndexes({}, call)))?.indexes ?? "unsupported";
-}
-
 export function IndexesPage({ session }: PageProps) {
   const [pollMs, setPollMs] = useState(IDLE_POLL_MS);
-  const { value, failure, again } = usePolled(
+  const {
+    value: indexes,
+    failure,
+    again,
+  } = usePolled(
     async (signal) => {
-      const list = await readIndexes(signal);
-      const building = list !== "unsupported" && list.some(({ ready }) => !ready);
-      setPollMs(building ? BUILD_POLL_MS : IDLE_POLL_MS);
-      return list;
+      const { indexes } = await queryService.listIndexes({}, { signal, timeoutMs: TIMEOUT_MS });
+      setPollMs(indexes.every(({ ready }) => ready) ? IDLE_POLL_MS : BUILD_POLL_MS);
+      return indexes;
     },
     pollMs,
     [session],
   );
-  const indexes = value === "unsupported" ? undefined : value;
 
   const [warning, setWarning] = useState("");
   const [dialog, setDialog] = useState<"create" | Index | undefined>(undefined);
@@ -91,14 +85,7 @@ export function IndexesPage({ session }: PageProps) {
           <p role="status">{visible(warning)}</p>
         </Notice>
       )}
-      {!value && !failure && <Loading />}
-      {value === "unsupported" && (
-        <Card>
-          <Empty icon={ListOrdered} title={`Indexes need cluster version ${INDEXES_VERSION}`}>
-            Upgrade every node, and finish the upgrade.
-          </Empty>
-        </Card>
-      )}
+      {!indexes && !failure && <Loading />}
       {indexes?.length === 0 && (
         <Card>
           <Empty icon={ListOrdered} title="No indexes">

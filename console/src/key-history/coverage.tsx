@@ -1,8 +1,7 @@
 // Reads the history policies, and says whether they make a delete reversible.
 
 import type { HistoryPolicy } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { HISTORY_VERSION } from "../../../clients/typescript/src/version.js";
-import { historyService, ifImplemented, kvService } from "../api.js";
+import { historyService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { type Loaded, usePolled } from "../load.js";
 import { etcdMode } from "../notation.js";
@@ -12,29 +11,14 @@ import { covers, coversPart } from "./policy.js";
 /** Long, because each list queries every shard for its size. */
 const POLL_MS = 30_000;
 
-/** The cluster version that adds patterns, counts, prefix purges and consistent times. */
-export const PREVIEWS_VERSION = 7;
-
 export interface Catalog {
-  /** False in etcd mode, and in an older cluster. */
-  readonly supported: boolean;
-  /** True from `PREVIEWS_VERSION`. */
-  readonly previews: boolean;
   readonly policies: readonly HistoryPolicy[];
 }
 
 export async function readCatalog(signal: AbortSignal): Promise<Catalog> {
-  const call = { signal, timeoutMs: TIMEOUT_MS };
-  const version = etcdMode ? 0 : (await kvService.getRing({}, call)).clusterVersion;
-  const list =
-    version >= HISTORY_VERSION
-      ? await ifImplemented(historyService.listHistoryPolicies({}, call))
-      : undefined;
-  return {
-    supported: list !== undefined,
-    previews: version >= PREVIEWS_VERSION,
-    policies: list?.policies ?? [],
-  };
+  return etcdMode
+    ? { policies: [] }
+    : historyService.listHistoryPolicies({}, { signal, timeoutMs: TIMEOUT_MS });
 }
 
 /** The value stays undefined for a user who may not read any key. */

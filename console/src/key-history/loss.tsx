@@ -4,28 +4,21 @@ import { pastStateService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { type Preview, usePreview } from "../load.js";
 import { Failure, Loading, Notice } from "../ui/index.js";
-import { type Catalog, PREVIEWS_VERSION } from "./coverage.js";
 import { countVersions, describeCount, type VersionCount } from "./paging.js";
 
 type Selection = Parameters<typeof pastStateService.countVersions>[0];
 
-/** The value is `null` if the cluster cannot count. Counts nothing without a selection. */
-export function useLoss(
-  catalog: Catalog | undefined,
-  selection: Selection | false,
-): Preview<VersionCount | null> {
-  const countable = catalog?.previews;
-  return usePreview(selection && { selection, countable }, async ({ selection }, signal) => {
+/** Counts nothing without a selection. */
+export function useLoss(selection: Selection | false): Preview<VersionCount> {
+  return usePreview(selection, (selection, signal) => {
     const call = { signal, timeoutMs: TIMEOUT_MS };
-    return countable
-      ? countVersions((pageToken) =>
-          pastStateService.countVersions({ ...selection, pageToken }, call),
-        )
-      : null;
+    return countVersions((pageToken) =>
+      pastStateService.countVersions({ ...selection, pageToken }, call),
+    );
   });
 }
 
-export function Loss({ value, failure, again, pending }: Preview<VersionCount | null>) {
+export function Loss({ value, failure, again, pending }: Preview<VersionCount>) {
   if (pending) {
     return <Loading label="Counting versions" />;
   }
@@ -41,15 +34,9 @@ export function Loss({ value, failure, again, pending }: Preview<VersionCount | 
     return null;
   }
   return (
-    <Notice tone={value?.complete && value.keys === 0 ? "info" : "warn"}>
+    <Notice tone={value.complete && value.keys === 0 ? "info" : "warn"}>
       <p role="status">
-        {value ? (
-          <>
-            This deletes <strong>{describeCount(value)}</strong>.
-          </>
-        ) : (
-          `This may delete any number of versions. Counting them needs cluster version ${PREVIEWS_VERSION}.`
-        )}
+        This deletes <strong>{describeCount(value)}</strong>.
       </p>
     </Notice>
   );

@@ -3,7 +3,6 @@
 import { History, Plus } from "lucide";
 import { useState } from "preact/hooks";
 
-import { HISTORY_VERSION } from "../../../clients/typescript/src/version.js";
 import { usePolled } from "../load.js";
 import { etcdMode } from "../notation.js";
 import { address } from "../route.js";
@@ -51,7 +50,8 @@ export function HistoryPage({ route, session }: PageProps) {
         description="See who changed a key, and roll the change back."
         actions={
           session.admin &&
-          catalog?.supported && (
+          catalog &&
+          !etcdMode && (
             <Button variant="primary" icon={Plus} onClick={() => setEnabling(true)}>
               Enable history
             </Button>
@@ -62,7 +62,7 @@ export function HistoryPage({ route, session }: PageProps) {
       {!catalog && !failure && <Loading />}
       {catalog && policies.length === 0 && (
         <Card>
-          <NoPolicies supported={catalog.supported} admin={session.admin} />
+          <NoPolicies admin={session.admin} />
         </Card>
       )}
       {catalog && policies.length > 0 && (
@@ -87,7 +87,7 @@ export function HistoryPage({ route, session }: PageProps) {
   );
 }
 
-function NoPolicies({ supported, admin }: { supported: boolean; admin: boolean }) {
+function NoPolicies({ admin }: { admin: boolean }) {
   if (etcdMode) {
     return (
       <Empty
@@ -96,13 +96,6 @@ function NoPolicies({ supported, admin }: { supported: boolean; admin: boolean }
         actions={<Button href={address("keys")}>Browse documents</Button>}
       >
         A key's page lists its changes since the last compaction, even if the key was deleted.
-      </Empty>
-    );
-  }
-  if (!supported) {
-    return (
-      <Empty icon={History} title={`History needs cluster version ${HISTORY_VERSION}`}>
-        Upgrade every node, and finish the upgrade.
       </Empty>
     );
   }

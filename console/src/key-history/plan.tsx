@@ -15,7 +15,6 @@ import { Button, Card, Empty, Failure, Loading, Notice, Table } from "../ui/inde
 import { applyPages } from "./apply.js";
 import { KeyCell } from "./cells.js";
 import { CommentField, commentError, commentOf } from "./comment.js";
-import { PREVIEWS_VERSION } from "./coverage.js";
 import { lifetimeText, stepNote, versionContent } from "./model.js";
 import { historyClient, readVersion } from "./versions.js";
 
@@ -38,12 +37,10 @@ function summarize(steps: readonly RollbackStep[]): string {
 interface PlanProps {
   readonly prefix: string;
   readonly timeMs: number;
-  /** False below `PREVIEWS_VERSION`, where a plan has no TTLs and is always approximate. */
-  readonly consistent: boolean;
   readonly session: Session;
 }
 
-export function Plan({ prefix, timeMs, consistent, session }: PlanProps) {
+export function Plan({ prefix, timeMs, session }: PlanProps) {
   const [round, setRound] = useState(0);
   const [confirming, setConfirming] = useState(false);
   const {
@@ -61,7 +58,7 @@ export function Plan({ prefix, timeMs, consistent, session }: PlanProps) {
   }
 
   const time = exactTimestamp(timeMs);
-  const approximate = plan.approximate === true || !consistent;
+  const approximate = plan.approximate === true;
   const denied = steps.map(({ key }) => key).filter((key) => !session.canWrite(key));
   const close = (started: boolean): void => {
     setConfirming(false);
@@ -94,7 +91,7 @@ export function Plan({ prefix, timeMs, consistent, session }: PlanProps) {
             )
           }
         >
-          <Steps steps={steps} consistent={consistent} />
+          <Steps steps={steps} />
         </Card>
       )}
       {confirming && (
@@ -114,8 +111,8 @@ export function Plan({ prefix, timeMs, consistent, session }: PlanProps) {
 function Approximate() {
   return (
     <Notice tone="warn">
-      <strong>This plan is approximate,</strong> because its time was recorded below cluster version{" "}
-      {PREVIEWS_VERSION}. It may include only a part of a transaction that ran at about that time.
+      <strong>This plan is approximate,</strong> because its time was recorded below cluster version
+      7. It may include only a part of a transaction that ran at about that time.
     </Notice>
   );
 }
@@ -139,14 +136,11 @@ function KeysNotice({ keys, text, children }: KeysProps) {
   );
 }
 
-function restoredExpiry({ toVersion, ttl }: RollbackStep, consistent: boolean): string {
-  if (toVersion === 0n) {
-    return "–";
-  }
-  return consistent || ttl !== undefined ? lifetimeText({ ttl }) : "as written";
+function restoredExpiry({ toVersion, ttl }: RollbackStep): string {
+  return toVersion === 0n ? "–" : lifetimeText({ ttl });
 }
 
-function Steps({ steps, consistent }: { steps: readonly RollbackStep[]; consistent: boolean }) {
+function Steps({ steps }: { steps: readonly RollbackStep[] }) {
   const [index, select] = useState(0);
   const start = index - (index % PAGE_STEPS);
   const end = Math.min(start + PAGE_STEPS, steps.length);
@@ -163,7 +157,7 @@ function Steps({ steps, consistent }: { steps: readonly RollbackStep[]; consiste
               <KeyCell name={step.key} version={step.toVersion} />
               <td>{step.toVersion === step.ifVersion ? "Change expiry" : effectOf(step)}</td>
               <td>{String(step.toVersion || "–")}</td>
-              <td>{restoredExpiry(step, consistent)}</td>
+              <td>{restoredExpiry(step)}</td>
               <td class="num">
                 <Button
                   small

@@ -115,9 +115,7 @@ export function Policies({ catalog, admin, onChange }: PoliciesProps) {
       </Card>
       <CliHint command="history list" />
       {dialog.change && <PolicyDialog policy={dialog.change} catalog={catalog} onClose={close} />}
-      {dialog.disable && (
-        <DisableDialog policy={dialog.disable} catalog={catalog} onClose={close} />
-      )}
+      {dialog.disable && <DisableDialog policy={dialog.disable} onClose={close} />}
       {dialog.purge && <PurgeDialog onClose={close} />}
     </>
   );
@@ -125,12 +123,11 @@ export function Policies({ catalog, admin, onChange }: PoliciesProps) {
 
 interface DisableProps {
   readonly policy: HistoryPolicy;
-  readonly catalog: Catalog;
   onClose(): void;
 }
 
-function DisableDialog({ policy, catalog, onClose }: DisableProps) {
-  const loss = useLoss(catalog, policyId(policy));
+function DisableDialog({ policy, onClose }: DisableProps) {
+  const loss = useLoss(policyId(policy));
   const disable = async (): Promise<void> => {
     const { disabled } = await historyService.disableHistory(policyId(policy), {
       timeoutMs: TIMEOUT_MS,

@@ -12,7 +12,7 @@ import { CliHint, ConfirmDialog, Notice, toast } from "../ui/index.js";
 import { Input } from "../ui/input.js";
 import { AllKeysChoice, KeysChoice } from "../ui/keys-choice.js";
 import { BlockedTenants, useBlockedTenants } from "./blocked.js";
-import { type Catalog, PREVIEWS_VERSION } from "./coverage.js";
+import type { Catalog } from "./coverage.js";
 import { Loss, useLoss } from "./loss.js";
 import { conflicts, policyId, policyName, policyOption } from "./policy.js";
 
@@ -46,7 +46,6 @@ export function PolicyDialog({ policy, catalog, onClose }: PolicyProps) {
   const badDelimiter = byPattern && delimiterProblem(delimiter);
   const overlap = chosen && others.find((other) => conflicts(other, keys));
   const badKeys =
-    (byPattern && !catalog.previews && `Patterns need cluster version ${PREVIEWS_VERSION}.`) ||
     (byPattern && chosen && !badDelimiter && patternProblem(text, delimiter)) ||
     (overlap && `This overlaps the policy for ${policyName(overlap)}.`);
 
@@ -63,7 +62,7 @@ export function PolicyDialog({ policy, catalog, onClose }: PolicyProps) {
     policy !== undefined &&
     (versions < policy.versions || keepSeconds < policy.keepSeconds || graceUntilMs !== undefined);
   const request = { ...policyId(keys), versions, keepSeconds };
-  const loss = useLoss(catalog, lowered && request);
+  const loss = useLoss(lowered && request);
   const blocked = useBlockedTenants(
     valid && !policy && { ...policyId(keys), delimiter: keys.delimiter },
   );

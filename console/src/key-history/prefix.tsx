@@ -79,7 +79,6 @@ export function PrefixRollback({ catalog, route, session }: PrefixProps) {
           key={`${preview.round} ${timeMs} ${prefix}`}
           prefix={prefix}
           timeMs={timeMs}
-          consistent={catalog.previews}
           session={session}
         />
       )}

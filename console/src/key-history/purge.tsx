@@ -11,7 +11,7 @@ import { type Task, TaskDialog } from "../transfer/task.js";
 import { Button, CliHint, Failure, Loading, Notice, Tabs } from "../ui/index.js";
 import { Input } from "../ui/input.js";
 import { AllKeysChoice } from "../ui/keys-choice.js";
-import { overlaps, PREVIEWS_VERSION, policyOf, useCatalog } from "./coverage.js";
+import { overlaps, policyOf, useCatalog } from "./coverage.js";
 import { Loss, useLoss } from "./loss.js";
 import { type PurgeOutcome, purgePages } from "./paging.js";
 import { withdrawUndo } from "./undo-offer.js";
@@ -40,14 +40,13 @@ export function PurgeDialog({ name, prefix, onClose }: PurgeProps) {
 
   const target = byPrefix ? { prefix: text } : { key: text };
   const chosen = catalog !== undefined && (text !== "" || (byPrefix && all));
-  const unsupported = byPrefix && catalog?.previews === false;
   const covered = byPrefix ? overlaps(catalog, text) : policyOf(catalog, text) !== undefined;
 
   // The server reports success for a key without history, which may be a mistaken prefix.
   const recorded = usePreview(chosen && covered && !byPrefix && text, hasHistory);
   const empty = chosen && (!covered || recorded.value === false);
-  const possible = chosen && covered && (byPrefix ? !unsupported : recorded.value === true);
-  const loss = useLoss(catalog, possible && target);
+  const possible = chosen && covered && (byPrefix || recorded.value === true);
+  const loss = useLoss(possible && target);
 
   // A key's page remounts its timeline after an edit, which would remove this dialog and its report.
   const close = (): void => {
@@ -107,9 +106,6 @@ export function PurgeDialog({ name, prefix, onClose }: PurgeProps) {
       {!catalog && <Failure error={failure} retry={again} />}
       <Failure error={recorded.failure} retry={recorded.again} />
       {((!catalog && !failure) || recorded.pending) && <Loading />}
-      {unsupported && (
-        <Notice tone="bad">Purging a prefix needs cluster version {PREVIEWS_VERSION}.</Notice>
-      )}
       {empty && byPrefix && <Notice tone="bad">No history policy covers these keys.</Notice>}
       {empty && !byPrefix && (
         <NoHistory

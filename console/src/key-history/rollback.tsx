@@ -31,7 +31,7 @@ export interface RollbackIntent {
   readonly to: bigint;
   /** The version that the user last saw, or 0 if the key was absent. */
   readonly seen: bigint;
-  /** Version `to` as it was last read. Below cluster version 7, only it has the TTL of a Touch. */
+  /** Version `to` as it was last read. A history recorded below cluster version 7 lacks the TTL of a Touch. */
   readonly original?: Entry | undefined;
   /** The time just before the change. With it, the dialog offers to widen the rollback to a prefix. */
   readonly beforeMs?: bigint;

@@ -41,12 +41,12 @@ export function LeasesPage(props: PageProps) {
 
 function LeaseList({ route, session }: PageProps) {
   const from = route.field("from");
-  const { value, failure, again } = usePolled((signal) => readPage(from, signal), LIST_POLL_MS, [
-    from,
-    session,
-  ]);
+  const {
+    value: page,
+    failure,
+    again,
+  } = usePolled((signal) => readPage(from, signal), LIST_POLL_MS, [from, session]);
   const [revoking, setRevoking] = useState<bigint | undefined>(undefined);
-  const page = value === "unsupported" ? undefined : value;
   const mayRevoke = session.write.length > 0;
   const hasOwners = page?.leases.some(({ owner }) => owner !== "") ?? false;
   return (
@@ -59,16 +59,9 @@ function LeaseList({ route, session }: PageProps) {
             : "Your own leases. Only administrators see those of other users."
         }
       />
-      {value !== "unsupported" && <FindLease session={session} />}
+      <FindLease session={session} />
       <Failure error={failure} retry={again} />
-      {!value && !failure && <Loading />}
-      {value === "unsupported" && (
-        <Card>
-          <Empty icon={Timer} title="Leases need cluster version 3">
-            Upgrade every node, and finish the upgrade.
-          </Empty>
-        </Card>
-      )}
+      {!page && !failure && <Loading />}
       {page?.leases.length === 0 && (
         <Card>
           <Empty

@@ -6,7 +6,6 @@ import { bytes, preview } from "../text.js";
 
 const PAGE_LEASES = 20;
 const TIMEOUT_MS = 10_000;
-const LEASES_VERSION = 3;
 
 /** What a leased key says about its holder, if the key is a lock. */
 export interface Holder {
@@ -16,15 +15,8 @@ export interface Holder {
 
 export async function readPage(pageToken: string, signal: AbortSignal) {
   const call = { signal, timeoutMs: TIMEOUT_MS };
-  try {
-    const page = await kvService.listLeases({ limit: PAGE_LEASES, pageToken }, call);
-    return { ...page, readAt: performance.now() };
-  } catch (thrown) {
-    if ((await kvService.getRing({}, call)).clusterVersion < LEASES_VERSION) {
-      return "unsupported" as const;
-    }
-    throw thrown;
-  }
+  const page = await kvService.listLeases({ limit: PAGE_LEASES, pageToken }, call);
+  return { ...page, readAt: performance.now() };
 }
 
 function describeValue({ raw, text = plainText(raw) }: Entry): string {

@@ -5,7 +5,6 @@ import { useState } from "preact/hooks";
 import type { ListClusterSlowResponse, SlowCall } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
 import { useLoaded } from "../load.js";
-import { keyText, nativeKey } from "../notation.js";
 import { FAN_OUT_TIMEOUT_MS } from "../observed.js";
 import { address, type Page } from "../route.js";
 import { count, duration, timestamp, visible, visibleKey } from "../text.js";
@@ -145,15 +144,12 @@ function KeyLink({ op, name }: { op: string; name: string }) {
   if (name === "") {
     return null;
   }
-  // Keys are native, except that release 0.5.0 logs those of the etcd port as text.
   const logged = name.replace(/…$/, "");
-  const isText = /[\u0100-\uffff]/.test(logged) || /\\x[89a-f]/.test(keyText(logged));
-  const start = isText ? nativeKey(logged) : logged;
   const [page, field]: [Page, string] =
     RANGE_OPS.has(op) || logged !== name ? ["keys", "prefix"] : ["document", "key"];
   return (
-    <a class="mono" href={address(page, { [field]: start })}>
-      {visibleKey(start + name.slice(logged.length))}
+    <a class="mono" href={address(page, { [field]: logged })}>
+      {visibleKey(name)}
     </a>
   );
 }

@@ -17,15 +17,13 @@ interface Column {
   readonly label: string;
   readonly metric: Metric;
   readonly unit: Unit;
-  /** The same value in Observe, for nodes that report no history during a rolling upgrade. */
-  readonly fallback?: "calls" | "p99Seconds" | "syncP99Seconds";
 }
 
 const COLUMNS: readonly Column[] = [
-  { label: "Requests/s", metric: "requests", unit: "rate", fallback: "calls" },
+  { label: "Requests/s", metric: "requests", unit: "rate" },
   { label: "p50", metric: "p50Seconds", unit: "seconds" },
-  { label: "p99", metric: "p99Seconds", unit: "seconds", fallback: "p99Seconds" },
-  { label: "Disk sync", metric: "syncP99Seconds", unit: "seconds", fallback: "syncP99Seconds" },
+  { label: "p99", metric: "p99Seconds", unit: "seconds" },
+  { label: "Disk sync", metric: "syncP99Seconds", unit: "seconds" },
   { label: "Lag", metric: "lagEntries", unit: "entries" },
 ];
 const NUMERIC_HEADS = ["Leader of", ...COLUMNS.map(({ label }) => label), "Disk free"].map(
@@ -80,12 +78,9 @@ interface RowProps {
 }
 
 function Row({ node, index, history, figures, outliers }: RowProps) {
-  const current = ({ metric, unit, fallback }: Column): number | undefined => {
+  const current = ({ metric, unit }: Column): number | undefined => {
     if (history === undefined) {
       return undefined;
-    }
-    if (fallback && history.silent.some(({ id }) => id === node.id)) {
-      return figures?.[fallback];
     }
     const points = recent(history, seriesOf(history, node.id), metric);
     return unit === "rate" ? mean(points) : median(points);

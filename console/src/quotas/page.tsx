@@ -21,7 +21,6 @@ import {
   type PageProps,
   Table,
 } from "../ui/index.js";
-import { VersionGate } from "../usage/gate.js";
 import { DeleteQuotaDialog, QuotaDialog } from "./form.js";
 import { idOf, nameOf, quotaOption } from "./model.js";
 import { FullNotice, Tenants, useTenants } from "./tenants.js";
@@ -33,15 +32,7 @@ type Action =
   | { kind: "delete"; quota: Quota }
   | { kind: "purge"; prefix: string };
 
-export function QuotasPage(props: PageProps) {
-  return (
-    <VersionGate title="Quotas">
-      <Quotas {...props} />
-    </VersionGate>
-  );
-}
-
-function Quotas({ route, session }: PageProps) {
+export function QuotasPage({ route, session }: PageProps) {
   const { admin } = session;
   const { value, failure, again } = usePolled(
     (signal) => usageService.listQuotas({}, { signal, timeoutMs: TIMEOUT_MS }),

@@ -39,13 +39,12 @@ export const UNCONFIRMED = sessionOf({
 /** The token that was denied the status. It is not tried again, because denials are audited. */
 let deniedStatus: string | undefined;
 
-/** The mode stays unknown until the next poll if the node is still joining, or is older. */
+/** The mode stays unknown until the next poll if the node is still joining. */
 async function learnMode(options: CallOptions): Promise<void> {
   try {
     setEtcdMode(etcdMode ?? (await etcdAdmin.getKeyspace({}, options)).etcdMode);
   } catch (thrown) {
-    const { reason, code } = errorOf(thrown);
-    if (reason !== "NOT_SERVING" && code !== "UNIMPLEMENTED") {
+    if (errorOf(thrown).reason !== "NOT_SERVING") {
       throw thrown;
     }
   }

@@ -29,8 +29,6 @@ import { CALL, type ClusterProps, clusterPage } from "./parts.js";
 import { sorted } from "./placement.js";
 
 const POLL_MS = 3_000;
-/** The cluster version from which nodes report on each other. */
-const INSPECTION_VERSION = 3;
 
 const TABS = [
   { id: "", label: "Status", adminOnly: false },
@@ -94,16 +92,9 @@ export const NodePage = clusterPage("Node", (props) => {
 });
 
 function whyMissing(node: Node, failure: KvError | undefined): string {
-  const { id, release, newestVersion } = node;
-  if (isAway(node)) {
-    return `${id} is down. Its metrics, alarms and settings return when it responds again.`;
-  }
-  if (failure?.code !== "FAILED_PRECONDITION") {
-    return failure?.message ?? "";
-  }
-  return newestVersion < INSPECTION_VERSION
-    ? `${id} runs an older release${release && ` (${release})`}. Upgrade it, or open its own console.`
-    : `Nodes share their details from cluster version ${INSPECTION_VERSION}. Upgrade all nodes and run "kvstore cluster upgrade", or open the console of ${id}.`;
+  return isAway(node)
+    ? `${node.id} is down. Its metrics, alarms and settings return when it responds again.`
+    : (failure?.message ?? "");
 }
 
 function NodeDetails({ node, route, cluster, session }: ClusterProps & { node: Node }) {

@@ -129,29 +129,24 @@ export function Cancellation({ cluster: { splitCancellation } }: Props) {
 
 /** Renders nothing unless a resharding is running. */
 export function ReshardingCard(props: Props) {
-  const { shards, resharding } = props.cluster;
-  // Releases up to 0.4.0 report a split only in the list of shards.
-  const listed = shards.find(({ change }) => change?.step === "splitting")?.change;
-  if (!resharding && !listed) {
+  const { resharding } = props.cluster;
+  if (!resharding) {
     return null;
   }
 
-  const target = resharding ? several(resharding.shards, "shard") : "new shards";
+  const target = several(resharding.shards, "shard");
   return (
     <Card
       title="Resharding in progress"
       description={`The data is being copied into ${target}. Requests are still served.`}
       actions={props.session.admin && <CancelButton {...props} />}
     >
-      <Progress
-        label="Resharding"
-        change={{ progress: resharding?.progress ?? listed?.progress ?? 0 }}
-      />
-      {resharding?.phase && <p class="muted small">{sentence(resharding.phase)}</p>}
-      {resharding?.stallCause ? (
+      <Progress label="Resharding" change={{ progress: resharding.progress ?? 0 }} />
+      {resharding.phase && <p class="muted small">{sentence(resharding.phase)}</p>}
+      {resharding.stallCause ? (
         <p class="small warn">Stalled: {resharding.stallCause}</p>
       ) : (
-        resharding?.detail && <p class="small warn">Last failure: {resharding.detail}</p>
+        resharding.detail && <p class="small warn">Last failure: {resharding.detail}</p>
       )}
     </Card>
   );

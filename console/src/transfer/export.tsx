@@ -47,8 +47,8 @@ export function ExportDialog({
     failure,
     again,
   } = useLoaded((signal) => countKeys(kv, selection, signal));
-  const total = counted?.total ?? 0;
-  const tooMany = counted?.complete === false || total > KEYS_MAX;
+  const total = counted ?? 0;
+  const tooMany = total > KEYS_MAX;
   const name = fileName(selection, format);
   const words = [
     keyCommand("scan"),
@@ -111,10 +111,8 @@ export function ExportDialog({
       onClose={onClose}
     >
       <Failure error={failure} retry={again} />
-      {!counted && !failure && <Loading label="Counting keys" />}
-      {counted && (
-        <Scope {...selection} keys={`${counted.complete ? "" : "More than "}${count(total)}`} />
-      )}
+      {counted === undefined && !failure && <Loading label="Counting keys" />}
+      {counted !== undefined && <Scope {...selection} keys={count(total)} />}
       <Field label="Format">
         <select value={format} onChange={({ currentTarget }) => setFormat(currentTarget.value)}>
           <option value="ndjson">NDJSON, an exact copy</option>

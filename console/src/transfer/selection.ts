@@ -2,7 +2,6 @@
 
 import type { Client, RangeOptions } from "../../../clients/typescript/src/browser.js";
 import type { FieldTest } from "../../../clients/typescript/src/documents.js";
-import { undefinedOn } from "../../../clients/typescript/src/errors.js";
 import type { MembershipTest } from "../../../clients/typescript/src/queries.js";
 import { pointerOf } from "../browse/fields.js";
 import { formatTest, isMembership, isUnary, MEMBERSHIPS, type Test } from "../browse/filter.js";
@@ -109,16 +108,13 @@ export async function listKeys(
   return { keys, leased, complete: true };
 }
 
-/** Counts the keys. Below cluster version 3, which has no Count call, it lists them instead. */
-export async function countKeys(client: Client, selection: Selection, signal: AbortSignal) {
+export function countKeys(
+  client: Client,
+  selection: Selection,
+  signal: AbortSignal,
+): Promise<number> {
   const { range, query } = requests(selection, signal);
-  const counted = query ? client.queryCount(query) : client.count(range);
-  const total = await counted.catch(undefinedOn("unsupported"));
-  if (total !== undefined) {
-    return { total, complete: true };
-  }
-  const { keys, complete } = await listKeys(client, selection, signal);
-  return { total: keys.length, complete };
+  return query ? client.queryCount(query) : client.count(range);
 }
 
 /** Builds the complete export, or returns "too large". It never returns part of an export. */

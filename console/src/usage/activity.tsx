@@ -26,7 +26,6 @@ import {
   type PageProps,
   Table,
 } from "../ui/index.js";
-import { VersionGate } from "./gate.js";
 import "./usage.css";
 
 const POLL_MS = 3_000;
@@ -34,15 +33,7 @@ const ROWS = 20;
 
 const rateOf = (row: Activity): number => row.readsPerSecond + row.writesPerSecond;
 
-export function ActivityPage(props: PageProps) {
-  return (
-    <VersionGate title="Activity">
-      <Rankings {...props} />
-    </VersionGate>
-  );
-}
-
-function Rankings({ route, view, session }: PageProps) {
+export function ActivityPage({ route, view, session }: PageProps) {
   const node = route.field("node");
   const [paused, setPaused] = useState(false);
   const { value, failure, again } = usePolled(

@@ -24,21 +24,12 @@ import {
   type PageProps,
 } from "../ui/index.js";
 import { FolderSizes } from "./folders.js";
-import { VersionGate } from "./gate.js";
 import "./usage.css";
 
 const FOLDERS_DEFAULT = 100;
 const FOLDERS_MAX = 1_000;
 
-export function UsagePage(props: PageProps) {
-  return (
-    <VersionGate title="Usage">
-      <Usage {...props} />
-    </VersionGate>
-  );
-}
-
-function Usage({ route, session }: PageProps) {
+export function UsagePage({ route, session }: PageProps) {
   const { prefix, delimiter: preferred } = paramsOf(route);
   // The data browser may have remembered a delimiter that GetUsage does not accept.
   const delimiter = route.field("delimiter") || (delimiterProblem(preferred) ? "/" : preferred);
