@@ -1,6 +1,8 @@
-//! The entry point of the `kvstore` binary. The command line is implemented in `kvstore::cli`.
+//! The entry point of the `kvstore` binary. The command line is implemented in `kvstore_cli`.
 
 use std::process::ExitCode;
+
+use kvstore_server::monitoring::build_stamp::{self, BuildStamp};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -9,7 +11,16 @@ fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     static_libc::use_own_name_lookup();
     allocator::fit_to_available_memory();
-    kvstore::cli::run()
+
+    build_stamp::set(BuildStamp {
+        time: env!("BUILD_TIME"),
+        branch: env!("BUILD_GIT_BRANCH"),
+        commit: env!("BUILD_GIT_COMMIT"),
+        commit_time: env!("BUILD_GIT_TIME"),
+        rustc: env!("BUILD_RUSTC"),
+        target: env!("BUILD_TARGET"),
+    });
+    kvstore_cli::run()
 }
 
 /// Configures mimalloc.
@@ -33,9 +44,9 @@ mod allocator {
     /// The default of one second saves page faults, but under heavy writes it retains about 100 MiB
     /// that no memory budget covers. A shorter delay is not enough, because a race between a purge and
     /// a concurrent free can stop all delayed purges until some thread exits (libmimalloc-sys 0.1.49).
-    /// `scripts/small-node` checks the effect.
+    /// `tests/system/drills/small_node.py` checks the effect.
     pub(super) fn fit_to_available_memory() {
-        if kvstore::config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES) {
+        if kvstore_config::memory().is_some_and(|memory| memory.bytes < AMPLE_MEMORY_BYTES) {
             // SAFETY: the function is not thread-safe, but no other thread is running yet.
             unsafe { mi_option_set_default(PURGE_DELAY, 0) };
         }

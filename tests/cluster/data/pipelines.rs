@@ -1,8 +1,8 @@
 //! Tests that the calls of a pipeline do not wait for each other.
 
-use kvstore_internal_net::proto::v1::pipeline_service_client::PipelineServiceClient;
-use kvstore_internal_net::proto::v1::pipelined_result::Outcome;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::pipeline_service_client::PipelineServiceClient;
+use kvstore_net::proto::v1::pipelined_result::Outcome;
+use kvstore_net::proto::v1::{
     Consistency, GetRequest, PipelineRequest, PipelinedCall, PutRequest, put_request,
 };
 use prost::Message;
@@ -33,9 +33,9 @@ async fn calls_without_a_quorum_keep_their_deadlines_and_delay_no_other_call() {
     let put = PutRequest { key: "a".to_owned(), content, ..PutRequest::default() };
     let get =
         GetRequest { key: "b".to_owned(), consistency: Consistency::Stale.into(), pointer: None };
-    let mut request = PipelineRequest::default();
-    request.calls =
-        vec![call("Put", &put, 30_000), call("Put", &put, 300), call("Get", &get, 30_000)];
+    let request = PipelineRequest {
+        calls: vec![call("Put", &put, 30_000), call("Put", &put, 300), call("Get", &get, 30_000)],
+    };
 
     let channel = channel(cluster.nodes[leader].grpc).await.expect("it listens");
     followers().for_each(Process::pause);

@@ -1,19 +1,19 @@
 //! A workload of batches, transactions, retries, range deletes, TTLs, snapshots and a watch, and from
 //! cluster version 3 of patches and leases. It runs alongside the single-key workload of `scenario`.
-//! The simulation in `tests/simulation/src/everything` checks the same guarantees in more depth.
+//! The simulation in `tests/simulation/everything` checks the same guarantees in more depth.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
-use kvstore::cluster::Feature;
-use kvstore::net::{Client, Failure};
-use kvstore::proto::v1::{
+use kvstore_core::cluster::Capability;
+use kvstore_net::proto::v1::{
     BatchPutRequest, Consistency, DeleteRangeRequest, GetLeaseRequest, GetRingRequest,
     GrantLeaseRequest, PatchRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest,
     TxnRequest, TxnResponse, item, patch_request,
 };
+use kvstore_net::{Client, Failure};
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -205,7 +205,7 @@ impl MixedLoad {
         self.expiring.borrow_mut().extend(expiring.entries.into_keys());
 
         let ring = until_ok(async || client.get_ring(GetRingRequest {}).await).await;
-        if ring.cluster_version >= Feature::Leases.since() {
+        if ring.cluster_version >= Capability::Leases.since() {
             Box::pin(join(self.patch(client, number), self.lease(client, number))).await;
         }
 
@@ -229,6 +229,7 @@ impl MixedLoad {
                 request_id: Some(format!("{name}-{round}")),
                 create: true,
                 if_version: None,
+                ..Default::default()
             };
             until_ok(async || client.patch(request.clone()).await).await;
         }

@@ -1,11 +1,11 @@
 //! Sends every call and field that needs cluster version 3, and some calls that need later
 //! versions, for the rolling upgrade tests.
 
-use kvstore::proto::v1::condition::Test;
-use kvstore::proto::v1::kv_service_client::KvServiceClient;
-use kvstore::proto::v1::operation::Kind;
-use kvstore::proto::v1::query_service_client::QueryServiceClient;
-use kvstore::proto::v1::{
+use kvstore_net::proto::v1::condition::Test;
+use kvstore_net::proto::v1::kv_service_client::KvServiceClient;
+use kvstore_net::proto::v1::operation::Kind;
+use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
+use kvstore_net::proto::v1::{
     self, field_test, patch_operation, patch_request, put_operation, put_request,
 };
 use tonic::transport::Channel;
@@ -146,11 +146,12 @@ pub(crate) async fn assert_accepted(cluster: &Cluster) {
 
 /// Asserts that no node of a cluster below version 4 serves `QueryService`.
 pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
-    let mut create = v1::CreateIndexRequest::default();
-    create.name = "gated".into();
-    create.fields = vec!["/n".to_owned()];
-    let mut remove = v1::DropIndexRequest::default();
-    remove.name = "gated".into();
+    let create = v1::CreateIndexRequest {
+        name: "gated".into(),
+        fields: vec!["/n".to_owned()],
+        ..Default::default()
+    };
+    let remove = v1::DropIndexRequest { name: "gated".into() };
 
     for node in &cluster.nodes {
         let is_expected = |status: &Status| {

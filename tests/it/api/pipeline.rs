@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kvstore_internal_net::proto::v1::pipeline_service_client::PipelineServiceClient;
-use kvstore_internal_net::proto::v1::pipelined_result::Outcome;
-use kvstore_internal_net::proto::v1::{
+use kvstore_net::proto::v1::pipeline_service_client::PipelineServiceClient;
+use kvstore_net::proto::v1::pipelined_result::Outcome;
+use kvstore_net::proto::v1::{
     DeleteRequest, DeleteResponse, GetResponse, PatchRequest, PipelineRequest, PipelinedCall,
     PutRequest, RangeRequest, TouchRequest, patch_request,
 };
@@ -23,8 +23,7 @@ fn call(method: &str, request: &impl Message) -> PipelinedCall {
 /// Returns the outcomes in the order of the calls.
 async fn run(node: &TestNode, calls: Vec<PipelinedCall>) -> Result<Vec<Outcome>, Status> {
     let count = calls.len();
-    let mut request = PipelineRequest::default();
-    request.calls = calls;
+    let request = PipelineRequest { calls };
     let mut client = PipelineServiceClient::new(node.channel().await);
     let mut messages = client.pipeline(request).await?.into_inner();
 
@@ -65,7 +64,7 @@ async fn each_call_has_the_result_of_its_unary_rpc() {
     }
 
     let merge = Some(patch_request::Patch::Merge(r#"{"a":1}"#.to_owned()));
-    let guarded = PutRequest { if_version: Some(0), ..put("guarded", "2").into() };
+    let guarded = PutRequest { if_version: Some(0), ..put("guarded", "2") };
     let mut malformed = call("Get", &());
     malformed.request = vec![0xff].into();
     let calls = vec![
@@ -110,7 +109,7 @@ async fn large_values_and_other_methods_are_declined_without_a_trace_in_the_metr
     assert_eq!(outcomes[..2], [Outcome::Declined(true), Outcome::Declined(true)]);
     assert!(outcomes[2..].iter().all(|it| response::<GetResponse>(it).key == "small"));
 
-    let stats = client.stats(kvstore::proto::v1::StatsRequest {}).await.expect("statistics");
+    let stats = client.stats(kvstore_net::proto::v1::StatsRequest {}).await.expect("statistics");
     assert_eq!(stats.into_inner().operations["get"].to_string(), "254");
     assert_eq!(metric(&node, "kvstore_pipelined_calls_total").await.to_string(), "256");
 }

@@ -1,8 +1,8 @@
 //! Tests the event list and the audit entries of range deletes on a standalone node.
 
-use kvstore::proto::admin::RecordRestoreRequest;
-use kvstore::proto::admin::maintenance_service_client::MaintenanceServiceClient;
-use kvstore::util::time::{Clock as _, SystemClock};
+use kvstore_net::proto::admin::RecordRestoreRequest;
+use kvstore_net::proto::admin::maintenance_service_client::MaintenanceServiceClient;
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
 use crate::support::cli::kvstore;
@@ -29,10 +29,12 @@ async fn range_deletes_and_restores_are_listed_after_a_restart() {
     let after = SystemClock.now().as_millis();
     kvstore(&node, &["delete", "--all", "--yes"], b"").done();
 
-    let mut restore = RecordRestoreRequest::default();
-    restore.source = "nightly".to_owned();
-    restore.written = 2;
-    restore.complete = true;
+    let restore = RecordRestoreRequest {
+        source: "nightly".to_owned(),
+        written: 2,
+        complete: true,
+        ..Default::default()
+    };
     let mut maintenance = MaintenanceServiceClient::new(node.channel().await);
     maintenance.record_restore(restore).await.expect("recorded");
 
@@ -71,7 +73,7 @@ async fn range_delete_is_audited_on_every_transport() {
         client.put(put(key, "1")).await.expect("stored");
     }
 
-    let request = kvstore::proto::v1::DeleteRangeRequest {
+    let request = kvstore_net::proto::v1::DeleteRangeRequest {
         prefix: Some("a/".to_owned()),
         ..Default::default()
     };

@@ -1,15 +1,14 @@
 //! The history of keys in backups and restore points.
 
-use kvstore::proto::admin::{BeginBackupRequest, EndBackupRequest};
-use kvstore::proto::v1::history_service_client::HistoryServiceClient;
-use kvstore::proto::v1::{KeyVersion, ListVersionsRequest};
-use kvstore::util::time::{Clock as _, SystemClock};
+use kvstore_net::proto::admin::{BeginBackupRequest, EndBackupRequest};
+use kvstore_net::proto::v1::history_service_client::HistoryServiceClient;
+use kvstore_net::proto::v1::{KeyVersion, ListVersionsRequest};
+use kvstore_storage::util::time::{Clock as _, SystemClock};
 
 use super::*;
 
 async fn versions(node: &TestNode, prefix: &str) -> Vec<KeyVersion> {
-    let mut request = ListVersionsRequest::default();
-    request.prefix = prefix.to_owned().into();
+    let request = ListVersionsRequest { prefix: prefix.to_owned().into(), ..Default::default() };
     let mut client = HistoryServiceClient::new(node.channel().await);
     client.list_versions(request).await.expect("a page").into_inner().versions
 }

@@ -1,0 +1,94 @@
+//! Transfers money between accounts with the `add` operation. The balances must sum to zero
+//! whenever they are read: within a transfer, and in every SNAPSHOT BatchGet, snapshot and backup.
+
+use futures::future::try_join_all;
+use kvstore_net::proto::v1::{Consistency, item, operation_result};
+
+use super::super::Check;
+use super::super::client::Client;
+use super::super::world::{Entry, Snapshot, World};
+use super::requests::{add, get, keys, txn};
+use super::{Profile, Step, Workload};
+
+const PREFIX: &str = "bank/";
+const ACCOUNTS: usize = 5;
+
+/// Number of clients that transfer money. The remaining clients check the total balance.
+const WRITERS: u32 = 2;
+
+pub(super) struct Bank;
+
+fn check_sum(balances: impl Iterator<Item = i64>) -> Check {
+    let balances: Vec<_> = balances.collect();
+    match balances.iter().sum::<i64>() {
+        0 => Ok(()),
+        sum => Err(format!("a transfer is torn: the balances {balances:?} sum to {sum}")),
+    }
+}
+
+/// Moves money between all accounts, so that any torn read shows in the sum.
+async fn transfer(client: &Client<'_>) -> Check {
+    let (world, mut accounts) = (client.world, keys(PREFIX, ACCOUNTS));
+    let (payer, amount) = (accounts.remove(world.random(0..ACCOUNTS)), world.random(1..100));
+    let credits = accounts.iter().map(|account| add(account, amount));
+    let total: i64 = accounts.iter().map(|_| amount).sum();
+    let gets = accounts.iter().chain([&payer]).map(|account| get(account));
+    let Ok(response) = client.send(txn(credits.chain([add(&payer, -total)]).chain(gets))).await
+    else {
+        return Ok(());
+    };
+    world.count("txn: add");
+    let balances = response.results.into_iter().filter_map(|result| match result.kind? {
+        operation_result::Kind::Get(found) => match found.item?.content? {
+            item::Content::Value(text) => text.parse().ok(),
+            item::Content::Raw(_) => None,
+        },
+        _ => None,
+    });
+    check_sum(balances).map_err(|torn| format!("in the gets of a Txn, {torn}"))
+}
+
+async fn audit(client: &Client<'_>) -> Check {
+    if let Some(split) = client.world.split.get().filter(|split| split.ended.is_none()) {
+        // Prefer nodes that still route to the sources, because only those nodes can
+        // switch to the targets in the middle of a read.
+        client.prefer(&client.deployment.unaware_of_switch(split.sources));
+    }
+    let Ok(found) = client.get_many(&keys(PREFIX, ACCOUNTS), Consistency::Snapshot).await else {
+        return Ok(());
+    };
+    client.world.count("batch get: snapshot");
+    check_sum(found.values().map(Entry::number)).map_err(|torn| format!("in a BatchGet, {torn}"))
+}
+
+impl Workload for Bank {
+    fn profile(&self) -> Profile {
+        Profile { clients: 5, think_ms: 2_000, required: &["txn: add", "batch get: snapshot"] }
+    }
+
+    fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async move {
+            let (world, deployment) = (client.world, client.deployment);
+            if client.number >= WRITERS {
+                let audits = 0..if world.is_splitting() { 3 } else { 1 };
+                return try_join_all(audits.map(|_| audit(client))).await.map(drop);
+            }
+            transfer(client).await?;
+            // Keep transferring while nodes learn that the split has ended. Without new writes, a
+            // stale read from the source shard would look correct.
+            let has_ended = || {
+                let sources = world.split.get().map(|split| split.sources);
+                deployment.cluster.state().is_some_and(|it| Some(it.current_groups()) != sources)
+            };
+            while client.number == 0 && world.is_splitting() && has_ended() {
+                world.sleep_ms(1..3).await;
+                transfer(client).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn check_snapshot(&self, _: &World, snapshot: &Snapshot) -> Check {
+        check_sum(snapshot.under(PREFIX).map(Entry::number))
+    }
+}
