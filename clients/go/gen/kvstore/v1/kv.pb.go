@@ -261,18 +261,18 @@ type PutRequest struct {
 	// unique id for each write: a shard rejects a different write that reuses an id with
 	// INVALID_REQUEST_ID.
 	RequestId *string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
-	// Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason KEY_NOT_FOUND;
-	// below cluster version 8, it is created without a TTL unless `if_exists` is set. Cannot be
-	// combined with `ttl` or `lease`. Needs cluster version 3.
+	// Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason
+	// KEY_NOT_FOUND; below cluster version 8, it is created without a TTL unless `if_exists` is set.
+	// Cannot be combined with `ttl` or `lease`.
 	KeepTtl bool `protobuf:"varint,7,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
 	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
-	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
+	// ended. Cannot be combined with `ttl`.
 	Lease *uint64 `protobuf:"varint,8,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
-	// A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
-	// covers a written key, because the comment would be lost. Needs cluster version 6.
+	// A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history
+	// policy covers a written key, because the comment would be lost.
 	Comment *string `protobuf:"bytes,9,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	// Write only if the key exists, whatever its version. A missing key returns NOT_FOUND with reason
-	// KEY_NOT_FOUND. Cannot be combined with `if_version`. Needs cluster version 7.
+	// KEY_NOT_FOUND. Cannot be combined with `if_version`.
 	IfExists      bool `protobuf:"varint,10,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -463,7 +463,7 @@ type GetRequest struct {
 	// The consistency level. Defaults to linearizable.
 	Consistency Consistency `protobuf:"varint,2,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
 	// Returns only the part of the document at this JSON Pointer (RFC 6901), or NOT_FOUND with reason
-	// FIELD_NOT_FOUND. Needs cluster version 3.
+	// FIELD_NOT_FOUND.
 	Pointer       *string `protobuf:"bytes,3,opt,name=pointer,proto3,oneof" json:"pointer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1522,12 +1522,12 @@ type Condition_Raw struct {
 }
 
 type Condition_Field struct {
-	// The key's document passes this test. Needs cluster version 3.
+	// The key's document passes this test.
 	Field *FieldTest `protobuf:"bytes,6,opt,name=field,proto3,oneof"`
 }
 
 type Condition_Lease struct {
-	// The key exists and is attached to this lease. Needs cluster version 3.
+	// The key exists and is attached to this lease.
 	Lease uint64 `protobuf:"varint,7,opt,name=lease,proto3,oneof"`
 }
 
@@ -1860,12 +1860,12 @@ type Operation_Add struct {
 }
 
 type Operation_Patch struct {
-	// Changes part of a document. Needs cluster version 3.
+	// Changes part of a document.
 	Patch *PatchOperation `protobuf:"bytes,5,opt,name=patch,proto3,oneof"`
 }
 
 type Operation_Touch struct {
-	// Sets or removes a key's TTL. Needs cluster version 3.
+	// Sets or removes a key's TTL.
 	Touch *TouchOperation `protobuf:"bytes,6,opt,name=touch,proto3,oneof"`
 }
 
@@ -1895,11 +1895,11 @@ type PutOperation struct {
 	Content isPutOperation_Content `protobuf_oneof:"content"`
 	// Seconds until the key expires, at least 1. If absent, the key does not expire.
 	Ttl *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
-	// Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire transaction
-	// with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
+	// Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire
+	// transaction with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`.
 	KeepTtl bool `protobuf:"varint,5,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
 	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
-	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
+	// ended. Cannot be combined with `ttl`.
 	Lease         *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2108,10 +2108,9 @@ type AddOperation struct {
 	// The number to add. In REST: a number or a JSON string.
 	By int64 `protobuf:"zigzag64,2,opt,name=by,proto3" json:"by,omitempty"`
 	// Adds to the integer at this JSON Pointer. A missing key counts as `{}` and a missing object
-	// member as 0, but the member's parent must exist. Needs cluster version 3.
+	// member as 0, but the member's parent must exist.
 	Pointer *string `protobuf:"bytes,3,opt,name=pointer,proto3,oneof" json:"pointer,omitempty"`
 	// Seconds until the key expires, at least 1. Applies only if this operation creates the key.
-	// Needs cluster version 3.
 	Ttl           *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2934,14 +2933,14 @@ type RangeRequest struct {
 	PageToken string `protobuf:"bytes,7,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// The consistency level. Defaults to linearizable.
 	Consistency Consistency `protobuf:"varint,8,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
-	// Selects only the documents that pass all of these tests. Needs cluster version 3.
+	// Selects only the documents that pass all of these tests.
 	Filter []*FieldTest `protobuf:"bytes,9,rep,name=filter,proto3" json:"filter,omitempty"`
 	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
 	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-	// with `keys_only`. Needs cluster version 3.
+	// with `keys_only`.
 	Fields []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
 	// Lists one folder level: keys that contain this text after `prefix` are reported in `prefixes`
-	// instead of `items`. `filter` applies only to the items. Needs cluster version 3.
+	// instead of `items`. `filter` applies only to the items.
 	Delimiter     string `protobuf:"bytes,11,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3149,11 +3148,11 @@ type ScanRequest struct {
 	KeysOnly bool `protobuf:"varint,6,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// The consistency level. Defaults to linearizable.
 	Consistency Consistency `protobuf:"varint,7,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
-	// Selects only the documents that pass all of these tests. Needs cluster version 3.
+	// Selects only the documents that pass all of these tests.
 	Filter []*FieldTest `protobuf:"bytes,8,rep,name=filter,proto3" json:"filter,omitempty"`
 	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
 	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-	// with `keys_only`. Needs cluster version 3.
+	// with `keys_only`.
 	Fields        []string `protobuf:"bytes,9,rep,name=fields,proto3" json:"fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3541,15 +3540,14 @@ type WatchRequest struct {
 	// Omit the values. Defaults to false.
 	KeysOnly bool `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// Send an empty message first, and after every 4 seconds without another message, so that the
-	// client can detect a frozen node. Release 0.2.0 ignores this field, so rely on heartbeats only
-	// if the stream's first message is empty.
+	// client can detect a frozen node.
 	Heartbeats bool `protobuf:"varint,8,opt,name=heartbeats,proto3" json:"heartbeats,omitempty"`
 	// Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
-	// such keys. Needs cluster version 3.
+	// such keys.
 	Filter []*FieldTest `protobuf:"bytes,9,rep,name=filter,proto3" json:"filter,omitempty"`
 	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
 	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-	// with `keys_only`. Needs cluster version 3.
+	// with `keys_only`.
 	Fields        []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3796,11 +3794,11 @@ type PollRequest struct {
 	// Seconds to wait for a change, up to the server's maximum deadline. Defaults to 30.
 	Wait *uint32 `protobuf:"varint,8,opt,name=wait,proto3,oneof" json:"wait,omitempty"`
 	// Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
-	// such keys. Needs cluster version 3.
+	// such keys.
 	Filter []*FieldTest `protobuf:"bytes,9,rep,name=filter,proto3" json:"filter,omitempty"`
 	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
 	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-	// with `keys_only`. Needs cluster version 3.
+	// with `keys_only`.
 	Fields        []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5524,7 +5522,7 @@ type GetRingResponse struct {
 	// The rule that keeps related keys in one shard. Absent if whole keys are hashed. A client that
 	// ignores the rule still works, because nodes forward requests.
 	KeyGroups *KeyGroups `protobuf:"bytes,5,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
-	// The cluster version, which all nodes support. Releases up to 0.2.0 report 0.
+	// The cluster version, which all nodes support.
 	ClusterVersion uint32 `protobuf:"varint,6,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -5891,7 +5889,6 @@ type MembershipTest_OneOf struct {
 
 type MembershipTest_ContainsAny struct {
 	// The part is an array that shares an element with this JSON array, such as `["gift","rush"]`.
-	// Needs cluster version 6.
 	ContainsAny string `protobuf:"bytes,4,opt,name=contains_any,json=containsAny,proto3,oneof"`
 }
 
@@ -5948,20 +5945,18 @@ type QueryRequest struct {
 	// for descending order, such as `-/total`. Values sort as for `order_by`, which must not be set.
 	// Ties are in key order, in the direction of the last field.
 	//
-	// Needs an index as for `order_by`, which ends with these fields, either all in the same direction
-	// as here or all in the opposite one. Needs cluster version 5; see `query_version` in the response.
+	// Needs an index as for `order_by`, which ends with these fields, either all in the same
+	// direction as here or all in the opposite one.
 	Sort []string `protobuf:"bytes,15,rep,name=sort,proto3" json:"sort,omitempty"`
-	// The JSON Pointers whose strings the tests and the order compare after Unicode case folding. Each
-	// must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field. Needs
-	// cluster version 5; see `query_version` in the response.
+	// The JSON Pointers whose strings the tests and the order compare after Unicode case folding.
+	// Each must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field.
 	IgnoreCase []string `protobuf:"bytes,16,rep,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
-	// The name of the index to use. If empty, each shard chooses. The call returns FAILED_PRECONDITION
-	// if the index does not exist, is still building or cannot serve the query. Needs cluster version 5;
-	// see `query_version` in the response.
+	// The name of the index to use. If empty, each shard chooses. The call returns
+	// FAILED_PRECONDITION if the index does not exist, is still building or cannot serve the query.
 	Index string `protobuf:"bytes,17,opt,name=index,proto3" json:"index,omitempty"`
 	// The JSON Pointers whose RFC 3339 strings the tests and the order compare as instants, whatever
-	// their offset and precision. Each must appear in a test or in the order. An index on `time(POINTER)`
-	// serves such a field. Needs cluster version 6; see `query_version` in the response.
+	// their offset and precision. Each must appear in a test or in the order. An index on
+	// `time(POINTER)` serves such a field.
 	AsTime        []string `protobuf:"bytes,18,rep,name=as_time,json=asTime,proto3" json:"as_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6135,9 +6130,7 @@ type QueryResponse struct {
 	Count uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	// How the page was read. Set if the request had `explain`.
 	Plan *QueryPlan `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
-	// At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
-	// those fields and returns 0, so a client that has set one of them must then discard the response.
-	// Likewise, it is at least 3 if the node supports `as_time`.
+	// The revision of the query API that the node supports. The clients of 0.7.0 require it.
 	QueryVersion  uint32 `protobuf:"varint,5,opt,name=query_version,json=queryVersion,proto3" json:"query_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6328,11 +6321,11 @@ type CreateIndexRequest struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The index covers the keys with this prefix, or all keys if it is empty.
 	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
-	// one of these expressions, which need cluster version 5: `-/total` is in descending order,
-	// `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
-	// `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`. From cluster
-	// version 6, `time(/placed)` can take the place of `nocase`, and indexes RFC 3339 strings as instants.
+	// One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`,
+	// or one of these expressions: `-/total` is in descending order, `nocase(/email)` ignores case,
+	// and `each(/tags)` indexes each element of an array. They combine as `-nocase(/name)` and
+	// `nocase(each(/tags))`. At most one field can have `each`. `time(/placed)` can take the place of
+	// `nocase`, and indexes RFC 3339 strings as instants.
 	Fields []string `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
 	// If not 0, partitions the index by this many leading segments of the key. With 2, the keys of
 	// `tenants/acme/` form one partition. The index then serves only ranges within one partition, and
@@ -6340,10 +6333,9 @@ type CreateIndexRequest struct {
 	Segments uint32 `protobuf:"varint,4,opt,name=segments,proto3" json:"segments,omitempty"`
 	// The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments` or `pattern`.
 	Delimiter string `protobuf:"bytes,5,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
-	// The index covers the keys that start with this pattern, in which a segment `*` stands for any one
-	// segment, as in `tenants/*/orders/`. Each matching prefix is a partition. Cannot be combined with
-	// `prefix` or `segments`. Needs cluster version 6, which a client must check first, because an
-	// older node would ignore the field and index all keys.
+	// The index covers the keys that start with this pattern, in which a segment `*` stands for any
+	// one segment, as in `tenants/*/orders/`. Each matching prefix is a partition. Cannot be combined
+	// with `prefix` or `segments`.
 	Pattern       string `protobuf:"bytes,6,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6509,9 +6501,9 @@ type Index struct {
 	// The number of existing documents that the build has indexed. Later writes do not change it. In
 	// REST: a JSON string.
 	DocumentsBackfilled uint64 `protobuf:"varint,10,opt,name=documents_backfilled,json=documentsBackfilled,proto3" json:"documents_backfilled,omitempty"`
-	// The estimated size of the index in one replica of each shard. Absent if a shard did not respond.
-	// Only ListIndexes sets this field and the next two. They need cluster version 5, and either the
-	// admin permission or read permission on all keys with `prefix`. In REST: a JSON string.
+	// The estimated size of the index in one replica of each shard. Absent if a shard did not
+	// respond. Only ListIndexes sets this field and the next two. They need either the admin
+	// permission or read permission on all keys with `prefix`. In REST: a JSON string.
 	SizeBytes *uint64 `protobuf:"varint,11,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
 	// The number of pages that the nodes have read from the index, each node since it started. Absent if
 	// a node did not respond. In REST: a JSON string.
@@ -6853,9 +6845,9 @@ type HistoryPolicy struct {
 	// The time until which earlier, higher limits still apply, in milliseconds since 1970. Absent
 	// outside a grace period.
 	GraceUntilMs *uint64 `protobuf:"varint,9,opt,name=grace_until_ms,json=graceUntilMs,proto3,oneof" json:"grace_until_ms,omitempty"`
-	// The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than `earliest_ms`
-	// if the history has versions from cluster version 6. Absent until the policy is ready, and below
-	// cluster version 7.
+	// The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than
+	// `earliest_ms` if the history has versions from cluster version 6. Absent until the policy is
+	// ready.
 	ConsistentSinceMs *uint64 `protobuf:"varint,10,opt,name=consistent_since_ms,json=consistentSinceMs,proto3,oneof" json:"consistent_since_ms,omitempty"`
 	// Identifies the policy's limits. With this value in the header `If-Match`, EnableHistory and
 	// DisableHistory fail with VERSION_MISMATCH if the policy has changed. In REST: a JSON string.
@@ -6983,12 +6975,12 @@ type EnableHistoryRequest struct {
 	// current value, or to 90 days.
 	KeepSeconds *uint32 `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3,oneof" json:"keep_seconds,omitempty"`
 	// Covers the keys that match this pattern. A segment `*` stands for any one segment, as in
-	// `tenants/*/config/`. Needs cluster version 7.
+	// `tenants/*/config/`.
 	Pattern string `protobuf:"bytes,4,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	// The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`.
 	Delimiter string `protobuf:"bytes,5,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
-	// Delays the effect of a lower limit by this many seconds, during which another call can raise the
-	// limit again without a loss. Needs cluster version 7.
+	// Delays the effect of a lower limit by this many seconds, during which another call can raise
+	// the limit again without a loss.
 	GraceSeconds  uint32 `protobuf:"varint,6,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7336,8 +7328,8 @@ type KeyVersion struct {
 	Deleted bool `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// The operation.
 	Operation HistoryOperation `protobuf:"varint,8,opt,name=operation,proto3,enum=kvstore.v1.HistoryOperation" json:"operation,omitempty"`
-	// The time of the change, in milliseconds since 1970. From cluster version 7, all changes of a
-	// transaction have one time, which is not before that of any version that it read or replaced.
+	// The time of the change, in milliseconds since 1970. All changes of a transaction have one time,
+	// which is not before that of any version that it read or replaced.
 	TimeMs uint64 `protobuf:"varint,9,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The authenticated user. Empty without authentication, and if no user made the change.
 	User string `protobuf:"bytes,10,opt,name=user,proto3" json:"user,omitempty"`
@@ -8439,7 +8431,7 @@ type PurgeHistoryRequest struct {
 	// The key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The prefix of the keys. One call purges a bounded number of keys, so repeat it until
-	// `next_page_token` is empty. Needs cluster version 7.
+	// `next_page_token` is empty.
 	Prefix *string `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
 	// The `next_page_token` of the previous call.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`

@@ -67,10 +67,6 @@ const (
 // If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
 // may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
 // applied only once.
-//
-// Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-// older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-// know, so check `cluster_version` in GetRing before you first use these fields.
 type KvServiceClient interface {
 	// Stores a value under a key, replacing any existing value and its TTL.
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
@@ -124,10 +120,10 @@ type KvServiceClient interface {
 	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
 	// when the node stops.
 	//
-	// A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
-	// and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
-	// or the data was restored or rolled back, the server sets `reset` and sends the current state, and
-	// the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+	// A watch can be resumed from a token on any node, even after restarts, leader changes, replica
+	// moves and reshardings. If the changes after the token are no longer retained, or the data was
+	// restored or rolled back, the server sets `reset` and sends the current state, and the client
+	// must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
 	// text/event-stream) whose `id` is the token.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 	// Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
@@ -437,10 +433,6 @@ func (c *kvServiceClient) GetRing(ctx context.Context, in *GetRingRequest, opts 
 // If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
 // may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
 // applied only once.
-//
-// Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-// older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-// know, so check `cluster_version` in GetRing before you first use these fields.
 type KvServiceServer interface {
 	// Stores a value under a key, replacing any existing value and its TTL.
 	Put(context.Context, *PutRequest) (*PutResponse, error)
@@ -494,10 +486,10 @@ type KvServiceServer interface {
 	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
 	// when the node stops.
 	//
-	// A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
-	// and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
-	// or the data was restored or rolled back, the server sets `reset` and sends the current state, and
-	// the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+	// A watch can be resumed from a token on any node, even after restarts, leader changes, replica
+	// moves and reshardings. If the changes after the token are no longer retained, or the data was
+	// restored or rolled back, the server sets `reset` and sends the current state, and the client
+	// must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
 	// text/event-stream) whose `id` is the token.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	// Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
@@ -1126,8 +1118,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-// of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+// Queries documents by their fields, and manages secondary indexes.
 //
 // Each shard updates its part of an index atomically with the documents, so a query has the same
 // consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -1200,8 +1191,7 @@ func (c *queryServiceClient) DropIndex(ctx context.Context, in *DropIndexRequest
 // All implementations must embed UnimplementedQueryServiceServer
 // for forward compatibility.
 //
-// Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-// of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+// Queries documents by their fields, and manages secondary indexes.
 //
 // Each shard updates its part of an index atomically with the documents, so a query has the same
 // consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -1378,8 +1368,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-// Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+// Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+// back. Not available in etcd mode, which has revisions instead.
 type HistoryServiceClient interface {
 	// Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
 	// record the current values, and ListHistoryPolicies reports when the policy is ready. The call
@@ -1405,8 +1395,8 @@ type HistoryServiceClient interface {
 	// nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
 	// to read and to write the keys.
 	Rollback(ctx context.Context, in *RollbackRequest, opts ...grpc.CallOption) (*RollbackResponse, error)
-	// Deletes the past versions of a key or a prefix, and the comments of the current versions. From
-	// cluster version 7, a deleted key loses its entire history. Needs the admin permission.
+	// Deletes the past versions of a key or a prefix, and the comments of the current versions. A
+	// deleted key loses its entire history. Needs the admin permission.
 	PurgeHistory(ctx context.Context, in *PurgeHistoryRequest, opts ...grpc.CallOption) (*PurgeHistoryResponse, error)
 }
 
@@ -1502,8 +1492,8 @@ func (c *historyServiceClient) PurgeHistory(ctx context.Context, in *PurgeHistor
 // All implementations must embed UnimplementedHistoryServiceServer
 // for forward compatibility.
 //
-// Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-// Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+// Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+// back. Not available in etcd mode, which has revisions instead.
 type HistoryServiceServer interface {
 	// Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
 	// record the current values, and ListHistoryPolicies reports when the policy is ready. The call
@@ -1529,8 +1519,8 @@ type HistoryServiceServer interface {
 	// nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
 	// to read and to write the keys.
 	Rollback(context.Context, *RollbackRequest) (*RollbackResponse, error)
-	// Deletes the past versions of a key or a prefix, and the comments of the current versions. From
-	// cluster version 7, a deleted key loses its entire history. Needs the admin permission.
+	// Deletes the past versions of a key or a prefix, and the comments of the current versions. A
+	// deleted key loses its entire history. Needs the admin permission.
 	PurgeHistory(context.Context, *PurgeHistoryRequest) (*PurgeHistoryResponse, error)
 	mustEmbedUnimplementedHistoryServiceServer()
 }
@@ -1784,8 +1774,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-// version 7, and the permission to read the keys.
+// Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+// permission to read the keys.
 type PastStateServiceClient interface {
 	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
 	// same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
@@ -1829,8 +1819,8 @@ func (c *pastStateServiceClient) CountVersions(ctx context.Context, in *CountVer
 // All implementations must embed UnimplementedPastStateServiceServer
 // for forward compatibility.
 //
-// Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-// version 7, and the permission to read the keys.
+// Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+// permission to read the keys.
 type PastStateServiceServer interface {
 	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
 	// same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
@@ -1943,7 +1933,7 @@ const (
 //
 // Carries the concurrent small calls of a client library in shared messages. A node offers this
 // service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-// carry, which it does from cluster version 7.
+// carry.
 type PipelineServiceClient interface {
 	// Runs independent calls concurrently, and streams their results in the order of completion. Each
 	// call is authorized, limited, measured and traced like its unary RPC. The calls are neither
@@ -1985,7 +1975,7 @@ type PipelineService_PipelineClient = grpc.ServerStreamingClient[PipelineRespons
 //
 // Carries the concurrent small calls of a client library in shared messages. A node offers this
 // service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-// carry, which it does from cluster version 7.
+// carry.
 type PipelineServiceServer interface {
 	// Runs independent calls concurrently, and streams their results in the order of completion. Each
 	// call is authorized, limited, measured and traced like its unary RPC. The calls are neither
@@ -2062,7 +2052,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Computes totals over the documents of a query. Needs cluster version 6.
+// Computes totals over the documents of a query.
 type AggregationServiceClient interface {
 	// Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
 	// their fields. Filters, plans, consistency levels and permissions are the same as in Query.
@@ -2091,7 +2081,7 @@ func (c *aggregationServiceClient) Aggregate(ctx context.Context, in *AggregateR
 // All implementations must embed UnimplementedAggregationServiceServer
 // for forward compatibility.
 //
-// Computes totals over the documents of a query. Needs cluster version 6.
+// Computes totals over the documents of a query.
 type AggregationServiceServer interface {
 	// Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
 	// their fields. Filters, plans, consistency levels and permissions are the same as in Query.
@@ -2177,8 +2167,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-// version 6.
+// Shows whose data and requests a cluster serves, and limits the data of each tenant.
 type UsageServiceClient interface {
 	// Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
 	// the permission to read all keys with the prefix.
@@ -2273,8 +2262,7 @@ func (c *usageServiceClient) ListTenants(ctx context.Context, in *ListTenantsReq
 // All implementations must embed UnimplementedUsageServiceServer
 // for forward compatibility.
 //
-// Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-// version 6.
+// Shows whose data and requests a cluster serves, and limits the data of each tenant.
 type UsageServiceServer interface {
 	// Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
 	// the permission to read all keys with the prefix.

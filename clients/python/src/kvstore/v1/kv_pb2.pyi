@@ -200,21 +200,21 @@ class PutRequest(_message.Message):
     INVALID_REQUEST_ID.
     """
     keep_ttl: _builtins.bool
-    """Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason KEY_NOT_FOUND;
-    below cluster version 8, it is created without a TTL unless `if_exists` is set. Cannot be
-    combined with `ttl` or `lease`. Needs cluster version 3.
+    """Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason
+    KEY_NOT_FOUND; below cluster version 8, it is created without a TTL unless `if_exists` is set.
+    Cannot be combined with `ttl` or `lease`.
     """
     lease: _builtins.int
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
-    ended. Cannot be combined with `ttl`. Needs cluster version 3.
+    ended. Cannot be combined with `ttl`.
     """
     comment: _builtins.str
-    """A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
-    covers a written key, because the comment would be lost. Needs cluster version 6.
+    """A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history
+    policy covers a written key, because the comment would be lost.
     """
     if_exists: _builtins.bool
     """Write only if the key exists, whatever its version. A missing key returns NOT_FOUND with reason
-    KEY_NOT_FOUND. Cannot be combined with `if_version`. Needs cluster version 7.
+    KEY_NOT_FOUND. Cannot be combined with `if_version`.
     """
     def __init__(
         self,
@@ -300,7 +300,7 @@ class GetRequest(_message.Message):
     """The consistency level. Defaults to linearizable."""
     pointer: _builtins.str
     """Returns only the part of the document at this JSON Pointer (RFC 6901), or NOT_FOUND with reason
-    FIELD_NOT_FOUND. Needs cluster version 3.
+    FIELD_NOT_FOUND.
     """
     def __init__(
         self,
@@ -824,10 +824,10 @@ class Condition(_message.Message):
     raw: _builtins.bytes
     """The key holds these bytes. In REST: base64."""
     lease: _builtins.int
-    """The key exists and is attached to this lease. Needs cluster version 3."""
+    """The key exists and is attached to this lease."""
     @_builtins.property
     def field(self) -> Global___FieldTest:
-        """The key's document passes this test. Needs cluster version 3."""
+        """The key's document passes this test."""
 
     def __init__(
         self,
@@ -935,11 +935,11 @@ class Operation(_message.Message):
 
     @_builtins.property
     def patch(self) -> Global___PatchOperation:
-        """Changes part of a document. Needs cluster version 3."""
+        """Changes part of a document."""
 
     @_builtins.property
     def touch(self) -> Global___TouchOperation:
-        """Sets or removes a key's TTL. Needs cluster version 3."""
+        """Sets or removes a key's TTL."""
 
     def __init__(
         self,
@@ -982,12 +982,12 @@ class PutOperation(_message.Message):
     ttl: _builtins.int
     """Seconds until the key expires, at least 1. If absent, the key does not expire."""
     keep_ttl: _builtins.bool
-    """Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire transaction
-    with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
+    """Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire
+    transaction with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`.
     """
     lease: _builtins.int
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
-    ended. Cannot be combined with `ttl`. Needs cluster version 3.
+    ended. Cannot be combined with `ttl`.
     """
     def __init__(
         self,
@@ -1081,12 +1081,10 @@ class AddOperation(_message.Message):
     """The number to add. In REST: a number or a JSON string."""
     pointer: _builtins.str
     """Adds to the integer at this JSON Pointer. A missing key counts as `{}` and a missing object
-    member as 0, but the member's parent must exist. Needs cluster version 3.
+    member as 0, but the member's parent must exist.
     """
     ttl: _builtins.int
-    """Seconds until the key expires, at least 1. Applies only if this operation creates the key.
-    Needs cluster version 3.
-    """
+    """Seconds until the key expires, at least 1. Applies only if this operation creates the key."""
     def __init__(
         self,
         *,
@@ -1485,17 +1483,17 @@ class RangeRequest(_message.Message):
     """The consistency level. Defaults to linearizable."""
     delimiter: _builtins.str
     """Lists one folder level: keys that contain this text after `prefix` are reported in `prefixes`
-    instead of `items`. `filter` applies only to the items. Needs cluster version 3.
+    instead of `items`. `filter` applies only to the items.
     """
     @_builtins.property
     def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
-        """Selects only the documents that pass all of these tests. Needs cluster version 3."""
+        """Selects only the documents that pass all of these tests."""
 
     @_builtins.property
     def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-        with `keys_only`. Needs cluster version 3.
+        with `keys_only`.
         """
 
     def __init__(
@@ -1608,13 +1606,13 @@ class ScanRequest(_message.Message):
     """The consistency level. Defaults to linearizable."""
     @_builtins.property
     def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
-        """Selects only the documents that pass all of these tests. Needs cluster version 3."""
+        """Selects only the documents that pass all of these tests."""
 
     @_builtins.property
     def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-        with `keys_only`. Needs cluster version 3.
+        with `keys_only`.
         """
 
     def __init__(
@@ -1802,8 +1800,7 @@ class WatchRequest(_message.Message):
     """Omit the values. Defaults to false."""
     heartbeats: _builtins.bool
     """Send an empty message first, and after every 4 seconds without another message, so that the
-    client can detect a frozen node. Release 0.2.0 ignores this field, so rely on heartbeats only
-    if the stream's first message is empty.
+    client can detect a frozen node.
     """
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1816,14 +1813,14 @@ class WatchRequest(_message.Message):
     @_builtins.property
     def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
-        such keys. Needs cluster version 3.
+        such keys.
         """
 
     @_builtins.property
     def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-        with `keys_only`. Needs cluster version 3.
+        with `keys_only`.
         """
 
     def __init__(
@@ -1952,14 +1949,14 @@ class PollRequest(_message.Message):
     @_builtins.property
     def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
         """Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
-        such keys. Needs cluster version 3.
+        such keys.
         """
 
     @_builtins.property
     def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Replaces each value with an object that maps these JSON Pointers to their parts, such as
         `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-        with `keys_only`. Needs cluster version 3.
+        with `keys_only`.
         """
 
     def __init__(
@@ -2735,7 +2732,7 @@ class GetRingResponse(_message.Message):
     product is an unsigned 128-bit integer. With `key_groups`, the hash covers only the key's group.
     """
     cluster_version: _builtins.int
-    """The cluster version, which all nodes support. Releases up to 0.2.0 report 0."""
+    """The cluster version, which all nodes support."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RingNode]:
         """The cluster's nodes, ordered by id."""
@@ -2879,9 +2876,7 @@ class MembershipTest(_message.Message):
     one_of: _builtins.str
     """The part equals an element of this JSON array, such as `["open","paid"]`."""
     contains_any: _builtins.str
-    """The part is an array that shares an element with this JSON array, such as `["gift","rush"]`.
-    Needs cluster version 6.
-    """
+    """The part is an array that shares an element with this JSON array, such as `["gift","rush"]`."""
     def __init__(
         self,
         *,
@@ -2961,9 +2956,8 @@ class QueryRequest(_message.Message):
     explain: _builtins.bool
     """Also return how the page was read."""
     index: _builtins.str
-    """The name of the index to use. If empty, each shard chooses. The call returns FAILED_PRECONDITION
-    if the index does not exist, is still building or cannot serve the query. Needs cluster version 5;
-    see `query_version` in the response.
+    """The name of the index to use. If empty, each shard chooses. The call returns
+    FAILED_PRECONDITION if the index does not exist, is still building or cannot serve the query.
     """
     @_builtins.property
     def filter(self) -> _containers.RepeatedCompositeFieldContainer[Global___FieldTest]:
@@ -2985,22 +2979,21 @@ class QueryRequest(_message.Message):
         for descending order, such as `-/total`. Values sort as for `order_by`, which must not be set.
         Ties are in key order, in the direction of the last field.
 
-        Needs an index as for `order_by`, which ends with these fields, either all in the same direction
-        as here or all in the opposite one. Needs cluster version 5; see `query_version` in the response.
+        Needs an index as for `order_by`, which ends with these fields, either all in the same
+        direction as here or all in the opposite one.
         """
 
     @_builtins.property
     def ignore_case(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The JSON Pointers whose strings the tests and the order compare after Unicode case folding. Each
-        must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field. Needs
-        cluster version 5; see `query_version` in the response.
+        """The JSON Pointers whose strings the tests and the order compare after Unicode case folding.
+        Each must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field.
         """
 
     @_builtins.property
     def as_time(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The JSON Pointers whose RFC 3339 strings the tests and the order compare as instants, whatever
-        their offset and precision. Each must appear in a test or in the order. An index on `time(POINTER)`
-        serves such a field. Needs cluster version 6; see `query_version` in the response.
+        their offset and precision. Each must appear in a test or in the order. An index on
+        `time(POINTER)` serves such a field.
         """
 
     def __init__(
@@ -3058,10 +3051,7 @@ class QueryResponse(_message.Message):
     count: _builtins.int
     """The number of matching documents in this page. In REST: a JSON string."""
     query_version: _builtins.int
-    """At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
-    those fields and returns 0, so a client that has set one of them must then discard the response.
-    Likewise, it is at least 3 if the node supports `as_time`.
-    """
+    """The revision of the query API that the node supports. The clients of 0.7.0 require it."""
     @_builtins.property
     def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___Item]:
         """The matching documents, in the requested order."""
@@ -3171,18 +3161,17 @@ class CreateIndexRequest(_message.Message):
     delimiter: _builtins.str
     """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments` or `pattern`."""
     pattern: _builtins.str
-    """The index covers the keys that start with this pattern, in which a segment `*` stands for any one
-    segment, as in `tenants/*/orders/`. Each matching prefix is a partition. Cannot be combined with
-    `prefix` or `segments`. Needs cluster version 6, which a client must check first, because an
-    older node would ignore the field and index all keys.
+    """The index covers the keys that start with this pattern, in which a segment `*` stands for any
+    one segment, as in `tenants/*/orders/`. Each matching prefix is a partition. Cannot be combined
+    with `prefix` or `segments`.
     """
     @_builtins.property
     def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
-        one of these expressions, which need cluster version 5: `-/total` is in descending order,
-        `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
-        `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`. From cluster
-        version 6, `time(/placed)` can take the place of `nocase`, and indexes RFC 3339 strings as instants.
+        """One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`,
+        or one of these expressions: `-/total` is in descending order, `nocase(/email)` ignores case,
+        and `each(/tags)` indexes each element of an array. They combine as `-nocase(/name)` and
+        `nocase(each(/tags))`. At most one field can have `each`. `time(/placed)` can take the place of
+        `nocase`, and indexes RFC 3339 strings as instants.
         """
 
     def __init__(
@@ -3276,9 +3265,9 @@ class Index(_message.Message):
     REST: a JSON string.
     """
     size_bytes: _builtins.int
-    """The estimated size of the index in one replica of each shard. Absent if a shard did not respond.
-    Only ListIndexes sets this field and the next two. They need cluster version 5, and either the
-    admin permission or read permission on all keys with `prefix`. In REST: a JSON string.
+    """The estimated size of the index in one replica of each shard. Absent if a shard did not
+    respond. Only ListIndexes sets this field and the next two. They need either the admin
+    permission or read permission on all keys with `prefix`. In REST: a JSON string.
     """
     reads: _builtins.int
     """The number of pages that the nodes have read from the index, each node since it started. Absent if
@@ -3460,9 +3449,9 @@ class HistoryPolicy(_message.Message):
     outside a grace period.
     """
     consistent_since_ms: _builtins.int
-    """The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than `earliest_ms`
-    if the history has versions from cluster version 6. Absent until the policy is ready, and below
-    cluster version 7.
+    """The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than
+    `earliest_ms` if the history has versions from cluster version 6. Absent until the policy is
+    ready.
     """
     revision: _builtins.int
     """Identifies the policy's limits. With this value in the header `If-Match`, EnableHistory and
@@ -3530,13 +3519,13 @@ class EnableHistoryRequest(_message.Message):
     """
     pattern: _builtins.str
     """Covers the keys that match this pattern. A segment `*` stands for any one segment, as in
-    `tenants/*/config/`. Needs cluster version 7.
+    `tenants/*/config/`.
     """
     delimiter: _builtins.str
     """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`."""
     grace_seconds: _builtins.int
-    """Delays the effect of a lower limit by this many seconds, during which another call can raise the
-    limit again without a loss. Needs cluster version 7.
+    """Delays the effect of a lower limit by this many seconds, during which another call can raise
+    the limit again without a loss.
     """
     def __init__(
         self,
@@ -3728,8 +3717,8 @@ class KeyVersion(_message.Message):
     operation: Global___HistoryOperation.ValueType
     """The operation."""
     time_ms: _builtins.int
-    """The time of the change, in milliseconds since 1970. From cluster version 7, all changes of a
-    transaction have one time, which is not before that of any version that it read or replaced.
+    """The time of the change, in milliseconds since 1970. All changes of a transaction have one time,
+    which is not before that of any version that it read or replaced.
     """
     user: _builtins.str
     """The authenticated user. Empty without authentication, and if no user made the change."""
@@ -4324,7 +4313,7 @@ class PurgeHistoryRequest(_message.Message):
     """The key."""
     prefix: _builtins.str
     """The prefix of the keys. One call purges a bounded number of keys, so repeat it until
-    `next_page_token` is empty. Needs cluster version 7.
+    `next_page_token` is empty.
     """
     page_token: _builtins.str
     """The `next_page_token` of the previous call."""

@@ -36,10 +36,6 @@ class KvServiceStub:
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
-
-    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     def __init__(self, channel):
@@ -171,10 +167,6 @@ class KvServiceServicer:
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
-
-    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     def Put(self, request, context):
@@ -290,10 +282,10 @@ class KvServiceServicer:
         soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
         when the node stops.
 
-        A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
-        and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
-        or the data was restored or rolled back, the server sets `reset` and sends the current state, and
-        the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+        A watch can be resumed from a token on any node, even after restarts, leader changes, replica
+        moves and reshardings. If the changes after the token are no longer retained, or the data was
+        restored or rolled back, the server sets `reset` and sends the current state, and the client
+        must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
         text/event-stream) whose `id` is the token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -519,10 +511,6 @@ class KvService:
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
-
-    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     @staticmethod
@@ -1121,8 +1109,7 @@ class KvService:
 
 
 class QueryServiceStub:
-    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+    """Queries documents by their fields, and manages secondary indexes.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
     consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -1158,8 +1145,7 @@ class QueryServiceStub:
 
 
 class QueryServiceServicer:
-    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+    """Queries documents by their fields, and manages secondary indexes.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
     consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -1231,8 +1217,7 @@ def add_QueryServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class QueryService:
-    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+    """Queries documents by their fields, and manages secondary indexes.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
     consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -1349,8 +1334,8 @@ class QueryService:
 
 
 class HistoryServiceStub:
-    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+    back. Not available in etcd mode, which has revisions instead.
     """
 
     def __init__(self, channel):
@@ -1402,8 +1387,8 @@ class HistoryServiceStub:
 
 
 class HistoryServiceServicer:
-    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+    back. Not available in etcd mode, which has revisions instead.
     """
 
     def EnableHistory(self, request, context):
@@ -1466,8 +1451,8 @@ class HistoryServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PurgeHistory(self, request, context):
-        """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
-        cluster version 7, a deleted key loses its entire history. Needs the admin permission.
+        """Deletes the past versions of a key or a prefix, and the comments of the current versions. A
+        deleted key loses its entire history. Needs the admin permission.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1525,8 +1510,8 @@ def add_HistoryServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class HistoryService:
-    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+    back. Not available in etcd mode, which has revisions instead.
     """
 
     @staticmethod
@@ -1747,8 +1732,8 @@ class HistoryService:
 
 
 class PastStateServiceStub:
-    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-    version 7, and the permission to read the keys.
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+    permission to read the keys.
     """
 
     def __init__(self, channel):
@@ -1770,8 +1755,8 @@ class PastStateServiceStub:
 
 
 class PastStateServiceServicer:
-    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-    version 7, and the permission to read the keys.
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+    permission to read the keys.
     """
 
     def ReadAt(self, request, context):
@@ -1814,8 +1799,8 @@ def add_PastStateServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class PastStateService:
-    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-    version 7, and the permission to read the keys.
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+    permission to read the keys.
     """
 
     @staticmethod
@@ -1876,7 +1861,7 @@ class PastStateService:
 class PipelineServiceStub:
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry, which it does from cluster version 7.
+    carry.
     """
 
     def __init__(self, channel):
@@ -1895,7 +1880,7 @@ class PipelineServiceStub:
 class PipelineServiceServicer:
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry, which it does from cluster version 7.
+    carry.
     """
 
     def Pipeline(self, request, context):
@@ -1927,7 +1912,7 @@ def add_PipelineServiceServicer_to_server(servicer, server):
 class PipelineService:
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry, which it does from cluster version 7.
+    carry.
     """
 
     @staticmethod
@@ -1959,7 +1944,7 @@ class PipelineService:
 
 
 class AggregationServiceStub:
-    """Computes totals over the documents of a query. Needs cluster version 6.
+    """Computes totals over the documents of a query.
     """
 
     def __init__(self, channel):
@@ -1976,7 +1961,7 @@ class AggregationServiceStub:
 
 
 class AggregationServiceServicer:
-    """Computes totals over the documents of a query. Needs cluster version 6.
+    """Computes totals over the documents of a query.
     """
 
     def Aggregate(self, request, context):
@@ -2004,7 +1989,7 @@ def add_AggregationServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AggregationService:
-    """Computes totals over the documents of a query. Needs cluster version 6.
+    """Computes totals over the documents of a query.
     """
 
     @staticmethod
@@ -2036,8 +2021,7 @@ class AggregationService:
 
 
 class UsageServiceStub:
-    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-    version 6.
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant.
     """
 
     def __init__(self, channel):
@@ -2079,8 +2063,7 @@ class UsageServiceStub:
 
 
 class UsageServiceServicer:
-    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-    version 6.
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant.
     """
 
     def GetUsage(self, request, context):
@@ -2174,8 +2157,7 @@ def add_UsageServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class UsageService:
-    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-    version 6.
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant.
     """
 
     @staticmethod

@@ -46,10 +46,6 @@ class KvServiceStub:
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
-
-    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     @_typing.overload
@@ -118,10 +114,10 @@ class KvServiceStub:
     soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
     when the node stops.
 
-    A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
-    and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
-    or the data was restored or rolled back, the server sets `reset` and sends the current state, and
-    the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+    A watch can be resumed from a token on any node, even after restarts, leader changes, replica
+    moves and reshardings. If the changes after the token are no longer retained, or the data was
+    restored or rolled back, the server sets `reset` and sends the current state, and the client
+    must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
     text/event-stream) whose `id` is the token.
     """
     Poll: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PollRequest, _kv_pb2.PollResponse]
@@ -186,10 +182,6 @@ class KvServiceAsyncStub(KvServiceStub):
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
-
-    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -255,10 +247,10 @@ class KvServiceAsyncStub(KvServiceStub):
     soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
     when the node stops.
 
-    A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
-    and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
-    or the data was restored or rolled back, the server sets `reset` and sends the current state, and
-    the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+    A watch can be resumed from a token on any node, even after restarts, leader changes, replica
+    moves and reshardings. If the changes after the token are no longer retained, or the data was
+    restored or rolled back, the server sets `reset` and sends the current state, and the client
+    must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
     text/event-stream) whose `id` is the token.
     """
     Poll: _aio.UnaryUnaryMultiCallable[_kv_pb2.PollRequest, _kv_pb2.PollResponse]  # type: ignore[assignment]
@@ -322,10 +314,6 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
     may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
     applied only once.
-
-    Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
-    older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
-    know, so check `cluster_version` in GetRing before you first use these fields.
     """
 
     @_abc_1.abstractmethod
@@ -467,10 +455,10 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
         soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
         when the node stops.
 
-        A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
-        and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
-        or the data was restored or rolled back, the server sets `reset` and sends the current state, and
-        the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+        A watch can be resumed from a token on any node, even after restarts, leader changes, replica
+        moves and reshardings. If the changes after the token are no longer retained, or the data was
+        restored or rolled back, the server sets `reset` and sends the current state, and the client
+        must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
         text/event-stream) whose `id` is the token.
         """
 
@@ -580,8 +568,7 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_KvServiceServicer_to_server(servicer: KvServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class QueryServiceStub:
-    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+    """Queries documents by their fields, and manages secondary indexes.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
     consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -612,8 +599,7 @@ class QueryServiceStub:
 
 @_typing.type_check_only
 class QueryServiceAsyncStub(QueryServiceStub):
-    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+    """Queries documents by their fields, and manages secondary indexes.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
     consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -640,8 +626,7 @@ class QueryServiceAsyncStub(QueryServiceStub):
     """
 
 class QueryServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
-    of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+    """Queries documents by their fields, and manages secondary indexes.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
     consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -692,8 +677,8 @@ class QueryServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_QueryServiceServicer_to_server(servicer: QueryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class HistoryServiceStub:
-    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+    back. Not available in etcd mode, which has revisions instead.
     """
 
     @_typing.overload
@@ -730,14 +715,14 @@ class HistoryServiceStub:
     to read and to write the keys.
     """
     PurgeHistory: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PurgeHistoryRequest, _kv_pb2.PurgeHistoryResponse]
-    """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
-    cluster version 7, a deleted key loses its entire history. Needs the admin permission.
+    """Deletes the past versions of a key or a prefix, and the comments of the current versions. A
+    deleted key loses its entire history. Needs the admin permission.
     """
 
 @_typing.type_check_only
 class HistoryServiceAsyncStub(HistoryServiceStub):
-    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+    back. Not available in etcd mode, which has revisions instead.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -771,13 +756,13 @@ class HistoryServiceAsyncStub(HistoryServiceStub):
     to read and to write the keys.
     """
     PurgeHistory: _aio.UnaryUnaryMultiCallable[_kv_pb2.PurgeHistoryRequest, _kv_pb2.PurgeHistoryResponse]  # type: ignore[assignment]
-    """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
-    cluster version 7, a deleted key loses its entire history. Needs the admin permission.
+    """Deletes the past versions of a key or a prefix, and the comments of the current versions. A
+    deleted key loses its entire history. Needs the admin permission.
     """
 
 class HistoryServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
-    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+    back. Not available in etcd mode, which has revisions instead.
     """
 
     @_abc_1.abstractmethod
@@ -857,15 +842,15 @@ class HistoryServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _kv_pb2.PurgeHistoryRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.PurgeHistoryResponse, _abc.Awaitable[_kv_pb2.PurgeHistoryResponse]]:
-        """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
-        cluster version 7, a deleted key loses its entire history. Needs the admin permission.
+        """Deletes the past versions of a key or a prefix, and the comments of the current versions. A
+        deleted key loses its entire history. Needs the admin permission.
         """
 
 def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class PastStateServiceStub:
-    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-    version 7, and the permission to read the keys.
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+    permission to read the keys.
     """
 
     @_typing.overload
@@ -885,8 +870,8 @@ class PastStateServiceStub:
 
 @_typing.type_check_only
 class PastStateServiceAsyncStub(PastStateServiceStub):
-    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-    version 7, and the permission to read the keys.
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+    permission to read the keys.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -902,8 +887,8 @@ class PastStateServiceAsyncStub(PastStateServiceStub):
     """
 
 class PastStateServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
-    version 7, and the permission to read the keys.
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+    permission to read the keys.
     """
 
     @_abc_1.abstractmethod
@@ -933,7 +918,7 @@ def add_PastStateServiceServicer_to_server(servicer: PastStateServiceServicer, s
 class PipelineServiceStub:
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry, which it does from cluster version 7.
+    carry.
     """
 
     @_typing.overload
@@ -951,7 +936,7 @@ class PipelineServiceStub:
 class PipelineServiceAsyncStub(PipelineServiceStub):
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry, which it does from cluster version 7.
+    carry.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -965,7 +950,7 @@ class PipelineServiceAsyncStub(PipelineServiceStub):
 class PipelineServiceServicer(metaclass=_abc_1.ABCMeta):
     """Carries the concurrent small calls of a client library in shared messages. A node offers this
     service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry, which it does from cluster version 7.
+    carry.
     """
 
     @_abc_1.abstractmethod
@@ -983,7 +968,7 @@ class PipelineServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_PipelineServiceServicer_to_server(servicer: PipelineServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class AggregationServiceStub:
-    """Computes totals over the documents of a query. Needs cluster version 6."""
+    """Computes totals over the documents of a query."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -996,7 +981,7 @@ class AggregationServiceStub:
 
 @_typing.type_check_only
 class AggregationServiceAsyncStub(AggregationServiceStub):
-    """Computes totals over the documents of a query. Needs cluster version 6."""
+    """Computes totals over the documents of a query."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Aggregate: _aio.UnaryUnaryMultiCallable[_kv_pb2.AggregateRequest, _kv_pb2.AggregateResponse]  # type: ignore[assignment]
@@ -1005,7 +990,7 @@ class AggregationServiceAsyncStub(AggregationServiceStub):
     """
 
 class AggregationServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Computes totals over the documents of a query. Needs cluster version 6."""
+    """Computes totals over the documents of a query."""
 
     @_abc_1.abstractmethod
     def Aggregate(
@@ -1020,9 +1005,7 @@ class AggregationServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_AggregationServiceServicer_to_server(servicer: AggregationServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class UsageServiceStub:
-    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-    version 6.
-    """
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -1054,9 +1037,7 @@ class UsageServiceStub:
 
 @_typing.type_check_only
 class UsageServiceAsyncStub(UsageServiceStub):
-    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-    version 6.
-    """
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetUsage: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetUsageRequest, _kv_pb2.GetUsageResponse]  # type: ignore[assignment]
@@ -1084,9 +1065,7 @@ class UsageServiceAsyncStub(UsageServiceStub):
     """
 
 class UsageServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
-    version 6.
-    """
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant."""
 
     @_abc_1.abstractmethod
     def GetUsage(

@@ -89,9 +89,9 @@ export type PutRequest = Message<"kvstore.v1.PutRequest"> & {
   requestId?: string | undefined;
 
   /**
-   * Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason KEY_NOT_FOUND;
-   * below cluster version 8, it is created without a TTL unless `if_exists` is set. Cannot be
-   * combined with `ttl` or `lease`. Needs cluster version 3.
+   * Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason
+   * KEY_NOT_FOUND; below cluster version 8, it is created without a TTL unless `if_exists` is set.
+   * Cannot be combined with `ttl` or `lease`.
    *
    * @generated from field: bool keep_ttl = 7;
    */
@@ -99,15 +99,15 @@ export type PutRequest = Message<"kvstore.v1.PutRequest"> & {
 
   /**
    * Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
-   * ended. Cannot be combined with `ttl`. Needs cluster version 3.
+   * ended. Cannot be combined with `ttl`.
    *
    * @generated from field: optional uint64 lease = 8;
    */
   lease?: bigint | undefined;
 
   /**
-   * A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
-   * covers a written key, because the comment would be lost. Needs cluster version 6.
+   * A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history
+   * policy covers a written key, because the comment would be lost.
    *
    * @generated from field: optional string comment = 9;
    */
@@ -115,7 +115,7 @@ export type PutRequest = Message<"kvstore.v1.PutRequest"> & {
 
   /**
    * Write only if the key exists, whatever its version. A missing key returns NOT_FOUND with reason
-   * KEY_NOT_FOUND. Cannot be combined with `if_version`. Needs cluster version 7.
+   * KEY_NOT_FOUND. Cannot be combined with `if_version`.
    *
    * @generated from field: bool if_exists = 10;
    */
@@ -173,7 +173,7 @@ export type GetRequest = Message<"kvstore.v1.GetRequest"> & {
 
   /**
    * Returns only the part of the document at this JSON Pointer (RFC 6901), or NOT_FOUND with reason
-   * FIELD_NOT_FOUND. Needs cluster version 3.
+   * FIELD_NOT_FOUND.
    *
    * @generated from field: optional string pointer = 3;
    */
@@ -700,7 +700,7 @@ export type Condition = Message<"kvstore.v1.Condition"> & {
     case: "raw";
   } | {
     /**
-     * The key's document passes this test. Needs cluster version 3.
+     * The key's document passes this test.
      *
      * @generated from field: kvstore.v1.FieldTest field = 6;
      */
@@ -708,7 +708,7 @@ export type Condition = Message<"kvstore.v1.Condition"> & {
     case: "field";
   } | {
     /**
-     * The key exists and is attached to this lease. Needs cluster version 3.
+     * The key exists and is attached to this lease.
      *
      * @generated from field: uint64 lease = 7;
      */
@@ -855,7 +855,7 @@ export type Operation = Message<"kvstore.v1.Operation"> & {
     case: "add";
   } | {
     /**
-     * Changes part of a document. Needs cluster version 3.
+     * Changes part of a document.
      *
      * @generated from field: kvstore.v1.PatchOperation patch = 5;
      */
@@ -863,7 +863,7 @@ export type Operation = Message<"kvstore.v1.Operation"> & {
     case: "patch";
   } | {
     /**
-     * Sets or removes a key's TTL. Needs cluster version 3.
+     * Sets or removes a key's TTL.
      *
      * @generated from field: kvstore.v1.TouchOperation touch = 6;
      */
@@ -923,8 +923,8 @@ export type PutOperation = Message<"kvstore.v1.PutOperation"> & {
   ttl?: number | undefined;
 
   /**
-   * Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire transaction
-   * with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`. Needs cluster version 3.
+   * Keeps the key's current TTL or lease; see PutRequest. A missing key fails the entire
+   * transaction with KEY_NOT_FOUND. Cannot be combined with `ttl` or `lease`.
    *
    * @generated from field: bool keep_ttl = 5;
    */
@@ -932,7 +932,7 @@ export type PutOperation = Message<"kvstore.v1.PutOperation"> & {
 
   /**
    * Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
-   * ended. Cannot be combined with `ttl`. Needs cluster version 3.
+   * ended. Cannot be combined with `ttl`.
    *
    * @generated from field: optional uint64 lease = 6;
    */
@@ -1012,7 +1012,7 @@ export type AddOperation = Message<"kvstore.v1.AddOperation"> & {
 
   /**
    * Adds to the integer at this JSON Pointer. A missing key counts as `{}` and a missing object
-   * member as 0, but the member's parent must exist. Needs cluster version 3.
+   * member as 0, but the member's parent must exist.
    *
    * @generated from field: optional string pointer = 3;
    */
@@ -1020,7 +1020,6 @@ export type AddOperation = Message<"kvstore.v1.AddOperation"> & {
 
   /**
    * Seconds until the key expires, at least 1. Applies only if this operation creates the key.
-   * Needs cluster version 3.
    *
    * @generated from field: optional uint32 ttl = 4;
    */
@@ -1473,7 +1472,7 @@ export type RangeRequest = Message<"kvstore.v1.RangeRequest"> & {
   consistency: Consistency;
 
   /**
-   * Selects only the documents that pass all of these tests. Needs cluster version 3.
+   * Selects only the documents that pass all of these tests.
    *
    * @generated from field: repeated kvstore.v1.FieldTest filter = 9;
    */
@@ -1482,7 +1481,7 @@ export type RangeRequest = Message<"kvstore.v1.RangeRequest"> & {
   /**
    * Replaces each value with an object that maps these JSON Pointers to their parts, such as
    * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-   * with `keys_only`. Needs cluster version 3.
+   * with `keys_only`.
    *
    * @generated from field: repeated string fields = 10;
    */
@@ -1490,7 +1489,7 @@ export type RangeRequest = Message<"kvstore.v1.RangeRequest"> & {
 
   /**
    * Lists one folder level: keys that contain this text after `prefix` are reported in `prefixes`
-   * instead of `items`. `filter` applies only to the items. Needs cluster version 3.
+   * instead of `items`. `filter` applies only to the items.
    *
    * @generated from field: string delimiter = 11;
    */
@@ -1607,7 +1606,7 @@ export type ScanRequest = Message<"kvstore.v1.ScanRequest"> & {
   consistency: Consistency;
 
   /**
-   * Selects only the documents that pass all of these tests. Needs cluster version 3.
+   * Selects only the documents that pass all of these tests.
    *
    * @generated from field: repeated kvstore.v1.FieldTest filter = 8;
    */
@@ -1616,7 +1615,7 @@ export type ScanRequest = Message<"kvstore.v1.ScanRequest"> & {
   /**
    * Replaces each value with an object that maps these JSON Pointers to their parts, such as
    * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-   * with `keys_only`. Needs cluster version 3.
+   * with `keys_only`.
    *
    * @generated from field: repeated string fields = 9;
    */
@@ -1838,8 +1837,7 @@ export type WatchRequest = Message<"kvstore.v1.WatchRequest"> & {
 
   /**
    * Send an empty message first, and after every 4 seconds without another message, so that the
-   * client can detect a frozen node. Release 0.2.0 ignores this field, so rely on heartbeats only
-   * if the stream's first message is empty.
+   * client can detect a frozen node.
    *
    * @generated from field: bool heartbeats = 8;
    */
@@ -1847,7 +1845,7 @@ export type WatchRequest = Message<"kvstore.v1.WatchRequest"> & {
 
   /**
    * Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
-   * such keys. Needs cluster version 3.
+   * such keys.
    *
    * @generated from field: repeated kvstore.v1.FieldTest filter = 9;
    */
@@ -1856,7 +1854,7 @@ export type WatchRequest = Message<"kvstore.v1.WatchRequest"> & {
   /**
    * Replaces each value with an object that maps these JSON Pointers to their parts, such as
    * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-   * with `keys_only`. Needs cluster version 3.
+   * with `keys_only`.
    *
    * @generated from field: repeated string fields = 10;
    */
@@ -1994,7 +1992,7 @@ export type PollRequest = Message<"kvstore.v1.PollRequest"> & {
 
   /**
    * Reports a put that fails any of these tests as EVENT_KIND_UNMATCHED. The current state omits
-   * such keys. Needs cluster version 3.
+   * such keys.
    *
    * @generated from field: repeated kvstore.v1.FieldTest filter = 9;
    */
@@ -2003,7 +2001,7 @@ export type PollRequest = Message<"kvstore.v1.PollRequest"> & {
   /**
    * Replaces each value with an object that maps these JSON Pointers to their parts, such as
    * `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
-   * with `keys_only`. Needs cluster version 3.
+   * with `keys_only`.
    *
    * @generated from field: repeated string fields = 10;
    */
@@ -2878,7 +2876,7 @@ export type GetRingResponse = Message<"kvstore.v1.GetRingResponse"> & {
   keyGroups?: KeyGroups | undefined;
 
   /**
-   * The cluster version, which all nodes support. Releases up to 0.2.0 report 0.
+   * The cluster version, which all nodes support.
    *
    * @generated from field: uint32 cluster_version = 6;
    */
@@ -3029,7 +3027,6 @@ export type MembershipTest = Message<"kvstore.v1.MembershipTest"> & {
   } | {
     /**
      * The part is an array that shares an element with this JSON array, such as `["gift","rush"]`.
-     * Needs cluster version 6.
      *
      * @generated from field: string contains_any = 4;
      */
@@ -3166,26 +3163,24 @@ export type QueryRequest = Message<"kvstore.v1.QueryRequest"> & {
    * for descending order, such as `-/total`. Values sort as for `order_by`, which must not be set.
    * Ties are in key order, in the direction of the last field.
    *
-   * Needs an index as for `order_by`, which ends with these fields, either all in the same direction
-   * as here or all in the opposite one. Needs cluster version 5; see `query_version` in the response.
+   * Needs an index as for `order_by`, which ends with these fields, either all in the same
+   * direction as here or all in the opposite one.
    *
    * @generated from field: repeated string sort = 15;
    */
   sort: string[];
 
   /**
-   * The JSON Pointers whose strings the tests and the order compare after Unicode case folding. Each
-   * must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field. Needs
-   * cluster version 5; see `query_version` in the response.
+   * The JSON Pointers whose strings the tests and the order compare after Unicode case folding.
+   * Each must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field.
    *
    * @generated from field: repeated string ignore_case = 16;
    */
   ignoreCase: string[];
 
   /**
-   * The name of the index to use. If empty, each shard chooses. The call returns FAILED_PRECONDITION
-   * if the index does not exist, is still building or cannot serve the query. Needs cluster version 5;
-   * see `query_version` in the response.
+   * The name of the index to use. If empty, each shard chooses. The call returns
+   * FAILED_PRECONDITION if the index does not exist, is still building or cannot serve the query.
    *
    * @generated from field: string index = 17;
    */
@@ -3193,8 +3188,8 @@ export type QueryRequest = Message<"kvstore.v1.QueryRequest"> & {
 
   /**
    * The JSON Pointers whose RFC 3339 strings the tests and the order compare as instants, whatever
-   * their offset and precision. Each must appear in a test or in the order. An index on `time(POINTER)`
-   * serves such a field. Needs cluster version 6; see `query_version` in the response.
+   * their offset and precision. Each must appear in a test or in the order. An index on
+   * `time(POINTER)` serves such a field.
    *
    * @generated from field: repeated string as_time = 18;
    */
@@ -3244,9 +3239,7 @@ export type QueryResponse = Message<"kvstore.v1.QueryResponse"> & {
   plan?: QueryPlan | undefined;
 
   /**
-   * At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
-   * those fields and returns 0, so a client that has set one of them must then discard the response.
-   * Likewise, it is at least 3 if the node supports `as_time`.
+   * The revision of the query API that the node supports. The clients of 0.7.0 require it.
    *
    * @generated from field: uint32 query_version = 5;
    */
@@ -3355,11 +3348,11 @@ export type CreateIndexRequest = Message<"kvstore.v1.CreateIndexRequest"> & {
   prefix: string;
 
   /**
-   * One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
-   * one of these expressions, which need cluster version 5: `-/total` is in descending order,
-   * `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
-   * `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`. From cluster
-   * version 6, `time(/placed)` can take the place of `nocase`, and indexes RFC 3339 strings as instants.
+   * One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`,
+   * or one of these expressions: `-/total` is in descending order, `nocase(/email)` ignores case,
+   * and `each(/tags)` indexes each element of an array. They combine as `-nocase(/name)` and
+   * `nocase(each(/tags))`. At most one field can have `each`. `time(/placed)` can take the place of
+   * `nocase`, and indexes RFC 3339 strings as instants.
    *
    * @generated from field: repeated string fields = 3;
    */
@@ -3382,10 +3375,9 @@ export type CreateIndexRequest = Message<"kvstore.v1.CreateIndexRequest"> & {
   delimiter: string;
 
   /**
-   * The index covers the keys that start with this pattern, in which a segment `*` stands for any one
-   * segment, as in `tenants/*\/orders/`. Each matching prefix is a partition. Cannot be combined with
-   * `prefix` or `segments`. Needs cluster version 6, which a client must check first, because an
-   * older node would ignore the field and index all keys.
+   * The index covers the keys that start with this pattern, in which a segment `*` stands for any
+   * one segment, as in `tenants/*\/orders/`. Each matching prefix is a partition. Cannot be combined
+   * with `prefix` or `segments`.
    *
    * @generated from field: string pattern = 6;
    */
@@ -3512,9 +3504,9 @@ export type Index = Message<"kvstore.v1.Index"> & {
   documentsBackfilled: bigint;
 
   /**
-   * The estimated size of the index in one replica of each shard. Absent if a shard did not respond.
-   * Only ListIndexes sets this field and the next two. They need cluster version 5, and either the
-   * admin permission or read permission on all keys with `prefix`. In REST: a JSON string.
+   * The estimated size of the index in one replica of each shard. Absent if a shard did not
+   * respond. Only ListIndexes sets this field and the next two. They need either the admin
+   * permission or read permission on all keys with `prefix`. In REST: a JSON string.
    *
    * @generated from field: optional uint64 size_bytes = 11;
    */
@@ -3703,9 +3695,9 @@ export type HistoryPolicy = Message<"kvstore.v1.HistoryPolicy"> & {
   graceUntilMs?: bigint | undefined;
 
   /**
-   * The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than `earliest_ms`
-   * if the history has versions from cluster version 6. Absent until the policy is ready, and below
-   * cluster version 7.
+   * The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than
+   * `earliest_ms` if the history has versions from cluster version 6. Absent until the policy is
+   * ready.
    *
    * @generated from field: optional uint64 consistent_since_ms = 10;
    */
@@ -3758,7 +3750,7 @@ export type EnableHistoryRequest = Message<"kvstore.v1.EnableHistoryRequest"> & 
 
   /**
    * Covers the keys that match this pattern. A segment `*` stands for any one segment, as in
-   * `tenants/*\/config/`. Needs cluster version 7.
+   * `tenants/*\/config/`.
    *
    * @generated from field: string pattern = 4;
    */
@@ -3772,8 +3764,8 @@ export type EnableHistoryRequest = Message<"kvstore.v1.EnableHistoryRequest"> & 
   delimiter: string;
 
   /**
-   * Delays the effect of a lower limit by this many seconds, during which another call can raise the
-   * limit again without a loss. Needs cluster version 7.
+   * Delays the effect of a lower limit by this many seconds, during which another call can raise
+   * the limit again without a loss.
    *
    * @generated from field: uint32 grace_seconds = 6;
    */
@@ -3979,8 +3971,8 @@ export type KeyVersion = Message<"kvstore.v1.KeyVersion"> & {
   operation: HistoryOperation;
 
   /**
-   * The time of the change, in milliseconds since 1970. From cluster version 7, all changes of a
-   * transaction have one time, which is not before that of any version that it read or replaced.
+   * The time of the change, in milliseconds since 1970. All changes of a transaction have one time,
+   * which is not before that of any version that it read or replaced.
    *
    * @generated from field: uint64 time_ms = 9;
    */
@@ -4572,7 +4564,7 @@ export type PurgeHistoryRequest = Message<"kvstore.v1.PurgeHistoryRequest"> & {
 
   /**
    * The prefix of the keys. One call purges a bounded number of keys, so repeat it until
-   * `next_page_token` is empty. Needs cluster version 7.
+   * `next_page_token` is empty.
    *
    * @generated from field: optional string prefix = 2;
    */
@@ -5790,10 +5782,6 @@ export const HistoryOperationSchema: GenEnum<HistoryOperation> = /*@__PURE__*/
  * may or may not have been applied. Retry it with the same `request_id`, which ensures that it is
  * applied only once.
  *
- * Touch, Patch, Count, leases and the request fields marked "Needs cluster version 3" fail in an
- * older cluster. However, a node of release 0.2.0 or earlier ignores gRPC fields that it does not
- * know, so check `cluster_version` in GetRing before you first use these fields.
- *
  * @generated from service kvstore.v1.KvService
  */
 export const KvService: GenService<{
@@ -5946,10 +5934,10 @@ export const KvService: GenService<{
    * soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
    * when the node stops.
    *
-   * A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
-   * and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
-   * or the data was restored or rolled back, the server sets `reset` and sends the current state, and
-   * the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+   * A watch can be resumed from a token on any node, even after restarts, leader changes, replica
+   * moves and reshardings. If the changes after the token are no longer retained, or the data was
+   * restored or rolled back, the server sets `reset` and sends the current state, and the client
+   * must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
    * text/event-stream) whose `id` is the token.
    *
    * @generated from rpc kvstore.v1.KvService.Watch
@@ -6077,8 +6065,7 @@ export const KvService: GenService<{
   serviceDesc(file_kvstore_v1_kv, 0);
 
 /**
- * Queries documents by their fields, and manages secondary indexes. Needs cluster version 4. A node
- * of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
+ * Queries documents by their fields, and manages secondary indexes.
  *
  * Each shard updates its part of an index atomically with the documents, so a query has the same
  * consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
@@ -6136,8 +6123,8 @@ export const QueryService: GenService<{
   serviceDesc(file_kvstore_v1_kv, 1);
 
 /**
- * Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
- * Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+ * Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys
+ * back. Not available in etcd mode, which has revisions instead.
  *
  * @generated from service kvstore.v1.HistoryService
  */
@@ -6223,8 +6210,8 @@ export const HistoryService: GenService<{
     output: typeof RollbackResponseSchema;
   },
   /**
-   * Deletes the past versions of a key or a prefix, and the comments of the current versions. From
-   * cluster version 7, a deleted key loses its entire history. Needs the admin permission.
+   * Deletes the past versions of a key or a prefix, and the comments of the current versions. A
+   * deleted key loses its entire history. Needs the admin permission.
    *
    * @generated from rpc kvstore.v1.HistoryService.PurgeHistory
    */
@@ -6237,8 +6224,8 @@ export const HistoryService: GenService<{
   serviceDesc(file_kvstore_v1_kv, 2);
 
 /**
- * Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
- * version 7, and the permission to read the keys.
+ * Reads past states from the history that HistoryService keeps, and previews its loss. Needs the
+ * permission to read the keys.
  *
  * @generated from service kvstore.v1.PastStateService
  */
@@ -6273,7 +6260,7 @@ export const PastStateService: GenService<{
 /**
  * Carries the concurrent small calls of a client library in shared messages. A node offers this
  * service by sending the header `kvstore-pipeline` with the responses of the methods that it can
- * carry, which it does from cluster version 7.
+ * carry.
  *
  * @generated from service kvstore.v1.PipelineService
  */
@@ -6295,7 +6282,7 @@ export const PipelineService: GenService<{
   serviceDesc(file_kvstore_v1_kv, 4);
 
 /**
- * Computes totals over the documents of a query. Needs cluster version 6.
+ * Computes totals over the documents of a query.
  *
  * @generated from service kvstore.v1.AggregationService
  */
@@ -6315,8 +6302,7 @@ export const AggregationService: GenService<{
   serviceDesc(file_kvstore_v1_kv, 5);
 
 /**
- * Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
- * version 6.
+ * Shows whose data and requests a cluster serves, and limits the data of each tenant.
  *
  * @generated from service kvstore.v1.UsageService
  */

@@ -1272,7 +1272,7 @@ export const ClusterSettingsSchema: GenMessage<ClusterSettings> = /*@__PURE__*/
 
 /**
  * An order of zones. Each group's leader is a healthy voter in the first zone that has one, and
- * unlisted zones come last. Needs cluster version 7.
+ * unlisted zones come last.
  *
  * @generated from message kvstore.admin.v1.LeaderZones
  */
@@ -2304,7 +2304,7 @@ export type ListBackupsResponse = Message<"kvstore.admin.v1.ListBackupsResponse"
   targetError: string;
 
   /**
-   * The backup that a node is running. Absent if there is none, and below cluster version 3.
+   * The backup that a node is running. Absent if there is none.
    *
    * @generated from field: kvstore.admin.v1.RunningBackup running = 7;
    */
@@ -2474,7 +2474,7 @@ export type BackupFailure = Message<"kvstore.admin.v1.BackupFailure"> & {
   message: string;
 
   /**
-   * The time of the failure in seconds since the Unix epoch. 0 below cluster version 3.
+   * The time of the failure in seconds since the Unix epoch.
    *
    * @generated from field: double failed_seconds = 2;
    */
@@ -2488,7 +2488,7 @@ export type BackupFailure = Message<"kvstore.admin.v1.BackupFailure"> & {
   scheduled: boolean;
 
   /**
-   * The node that ran the backup. Empty below cluster version 3.
+   * The node that ran the backup.
    *
    * @generated from field: string node = 4;
    */
@@ -3048,8 +3048,7 @@ export type LoadRowsRequest = Message<"kvstore.admin.v1.LoadRowsRequest"> & {
   rows: LoadedRow[];
 
   /**
-   * The leases whose home is this slice. Needs cluster version 3; check GetRing first, because
-   * release 0.2.0 ignores this field.
+   * The leases whose home is this slice.
    *
    * @generated from field: repeated kvstore.admin.v1.LoadedLease leases = 5;
    */
@@ -3156,8 +3155,7 @@ export type LoadedRow = Message<"kvstore.admin.v1.LoadedRow"> & {
   livesMs?: bigint | undefined;
 
   /**
-   * The lease to which the key is attached. Cannot be combined with `lives_ms`. Needs cluster
-   * version 3, like `leases` in LoadRowsRequest.
+   * The lease to which the key is attached. Cannot be combined with `lives_ms`.
    *
    * @generated from field: optional uint64 lease = 6;
    */
@@ -3934,7 +3932,7 @@ export type User = Message<"kvstore.admin.v1.User"> & {
 
   /**
    * The certificate names that authenticate as this user. Each is a full name with its type, for
-   * example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name, and needs cluster version 5.
+   * example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name.
    *
    * @generated from field: repeated string certificates = 4;
    */
@@ -4476,7 +4474,7 @@ export type GetClusterHealthResponse = Message<"kvstore.admin.v1.GetClusterHealt
   etcdMode: boolean;
 
   /**
-   * The current number of shards. Releases up to 0.4.0 report 0.
+   * The current number of shards.
    *
    * @generated from field: uint32 shards = 5;
    */
@@ -4498,8 +4496,7 @@ export type GetClusterHealthResponse = Message<"kvstore.admin.v1.GetClusterHealt
   recommendation?: ShardRecommendation | undefined;
 
   /**
-   * Whether the lag of the voters was checked. False without `check_lag`, and in releases up to
-   * 0.5.0.
+   * Whether the lag of the voters was checked. False without `check_lag`.
    *
    * @generated from field: bool lag_checked = 8;
    */
@@ -4614,8 +4611,7 @@ export const ShardRecommendationSchema: GenMessage<ShardRecommendation> = /*@__P
   messageDesc(file_kvstore_admin_v1_admin, 128);
 
 /**
- * The health of one node. The measurements are absent for a node that is down or standalone, and
- * below cluster version 4.
+ * The health of one node. The measurements are absent for a node that is down or standalone.
  *
  * @generated from message kvstore.admin.v1.NodeHealth
  */
@@ -4693,7 +4689,7 @@ export type NodeHealth = Message<"kvstore.admin.v1.NodeHealth"> & {
 
   /**
    * The node's links to the other members, ordered by peer. For a node other than the responding
-   * one, empty without all_links, if the node is unreachable, and below cluster version 5.
+   * one, empty without all_links and if the node is unreachable.
    *
    * @generated from field: repeated kvstore.admin.v1.PeerLink links = 11;
    */
@@ -5638,8 +5634,7 @@ export type PredictSplitResponse = Message<"kvstore.admin.v1.PredictSplitRespons
   warning: string;
 
   /**
-   * The disk space for the copy, ordered by node. Below cluster version 4, only the responding node
-   * is listed.
+   * The disk space for the copy, ordered by node.
    *
    * @generated from field: repeated kvstore.admin.v1.SplitDiskSpace disks = 4;
    */
@@ -5810,8 +5805,7 @@ export type GetEtcdModeResponse = Message<"kvstore.admin.v1.GetEtcdModeResponse"
   valueBytesMax: bigint;
 
   /**
-   * The responding node's limit on the size of the history. 0 before cluster version 5, which is
-   * needed for `LoadEtcdRowsRequest.history` and `EndMigrationRequest.skip_revisions`.
+   * The responding node's limit on the size of the history.
    *
    * @generated from field: uint64 history_bytes_max = 7;
    */
@@ -5988,7 +5982,7 @@ export type VerifyMigrationResponse = Message<"kvstore.admin.v1.VerifyMigrationR
   difference: string;
 
   /**
-   * A checksum of the stored keys, values and metadata. Absent if the node's release is 0.4.0.
+   * A checksum of the stored keys, values and metadata.
    *
    * @generated from field: optional fixed64 digest = 2;
    */
@@ -6435,7 +6429,7 @@ export type GetEncryptionResponse = Message<"kvstore.admin.v1.GetEncryptionRespo
   nodes: NodeEncryption[];
 
   /**
-   * The nodes that did not respond, or that run a release before 0.6.0, ordered by id.
+   * The nodes that did not respond, ordered by id.
    *
    * @generated from field: repeated kvstore.admin.v1.SilentNode silent = 2;
    */
@@ -6922,8 +6916,7 @@ export type LoadHistoryPoliciesRequest = Message<"kvstore.admin.v1.LoadHistoryPo
   policies: LoadedHistoryPolicy[];
 
   /**
-   * The clock epochs and the purged prefixes of the history, in the backup's encoding. Needs cluster
-   * version 7.
+   * The clock epochs and the purged prefixes of the history, in the backup's encoding.
    *
    * @generated from field: bytes time_records = 3;
    */
@@ -6973,7 +6966,7 @@ export type LoadedHistoryPolicy = Message<"kvstore.admin.v1.LoadedHistoryPolicy"
   completeSinceMs?: bigint | undefined;
 
   /**
-   * The pattern of the covered keys, in place of `prefix`. Needs cluster version 7.
+   * The pattern of the covered keys, in place of `prefix`.
    *
    * @generated from field: string pattern = 5;
    */
@@ -7133,7 +7126,7 @@ export const AdminService: GenService<{
   /**
    * Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
    * history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
-   * other nodes. Below cluster version 3, all other nodes are listed as silent.
+   * other nodes.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.GetMetricsHistory
    */
@@ -7144,8 +7137,7 @@ export const AdminService: GenService<{
   },
   /**
    * Returns the status and current metrics of any node. Needs no quorum. For another node, returns
-   * UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
-   * cluster version 3.
+   * UNAVAILABLE if that node does not respond within two seconds.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.InspectNode
    */
@@ -7165,8 +7157,7 @@ export const AdminService: GenService<{
     output: typeof GetNodeConfigResponseSchema;
   },
   /**
-   * Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
-   * version 3, all other nodes are listed as silent.
+   * Like ListSlow, for any node or for all nodes. Needs the admin permission.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.ListClusterSlow
    */
@@ -7301,8 +7292,7 @@ export const AdminService: GenService<{
    * them. Returns immediately. GetClusterHealth reports the progress, and the same request with
    * `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
    * down or lacks disk space, the node is standalone, another resharding is running, or the request
-   * contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
-   * into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
+   * contradicts the nodes' settings.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.SplitCluster
    */
@@ -7314,8 +7304,8 @@ export const AdminService: GenService<{
   /**
    * Starts a consistency check: the replicas of each shard compare hashes of their state and verify
    * their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-   * Returns immediately; poll GetCheck for the results. If the same check is already running on this
-   * node, returns that one. FAILED_PRECONDITION below cluster version 3.
+   * Returns immediately; poll GetCheck for the results. If the same check is already running on
+   * this node, returns that one.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.StartCheck
    */
@@ -7391,8 +7381,8 @@ export const AdminService: GenService<{
   },
   /**
    * Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
-   * for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
-   * running nodes can use the same target, during a restore, and below cluster version 3.
+   * for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless
+   * all running nodes can use the same target, and during a restore.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.StartBackup
    */
@@ -7543,7 +7533,7 @@ export const AdminService: GenService<{
    *
    * SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
    * the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
-   * fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+   * fail with reason VERSION_MISMATCH if it does not hold.
    *
    * @generated from rpc kvstore.admin.v1.AdminService.GetAccess
    */
@@ -7618,7 +7608,7 @@ export const AdminService: GenService<{
   serviceDesc(file_kvstore_admin_v1_admin, 0);
 
 /**
- * Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+ * Reports node health, and handles maintenance and emergencies.
  *
  * @generated from service kvstore.admin.v1.MaintenanceService
  */
@@ -7638,7 +7628,7 @@ export const MaintenanceService: GenService<{
    * Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
    * replaced automatically while it is down. Returns once the decision is committed. Idempotent.
    * FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
-   * is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
+   * is already cordoned, and if no other node could lead one of its groups.
    *
    * @generated from rpc kvstore.admin.v1.MaintenanceService.CordonNode
    */
@@ -7659,8 +7649,7 @@ export const MaintenanceService: GenService<{
   },
   /**
    * Cancels a resharding before its switch, and erases its copies. The shard count then changes
-   * only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
-   * version 4.
+   * only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete.
    *
    * @generated from rpc kvstore.admin.v1.MaintenanceService.CancelSplit
    */
@@ -7691,8 +7680,8 @@ export const MaintenanceService: GenService<{
     output: typeof GetContinuousBackupResponseSchema;
   },
   /**
-   * Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
-   * schedule, a usable target or a change log, and below cluster version 4.
+   * Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a
+   * backup schedule, a usable target or a change log.
    *
    * @generated from rpc kvstore.admin.v1.MaintenanceService.SetContinuousBackup
    */
@@ -7722,8 +7711,7 @@ export const MaintenanceService: GenService<{
     output: typeof RecordRestoreResponseSchema;
   },
   /**
-   * Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
-   * cluster version 4.
+   * Delays the next automatic split. FAILED_PRECONDITION while a resharding is running.
    *
    * @generated from rpc kvstore.admin.v1.MaintenanceService.PostponeSplit
    */
@@ -7801,15 +7789,14 @@ export const MaintenanceService: GenService<{
   serviceDesc(file_kvstore_admin_v1_admin, 1);
 
 /**
- * Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+ * Manages what only a cluster in etcd mode has.
  *
  * @generated from service kvstore.admin.v1.EtcdAdminService
  */
 export const EtcdAdminService: GenService<{
   /**
    * Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
-   * of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
-   * version 5.
+   * of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode.
    *
    * @generated from rpc kvstore.admin.v1.EtcdAdminService.SetPassword
    */
@@ -7851,7 +7838,7 @@ export const EtcdAdminService: GenService<{
   },
   /**
    * Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
-   * for the key, etcd mode and cluster version 5.
+   * for the key, and etcd mode.
    *
    * @generated from rpc kvstore.admin.v1.EtcdAdminService.GetKeyHistory
    */
@@ -7865,16 +7852,15 @@ export const EtcdAdminService: GenService<{
 
 /**
  * Revokes and allows single client certificates, without the CA's key, and reports on encryption at
- * rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
- * certificate.
+ * rest. `kvstore cert show` and the audit log print the id of a certificate.
  *
  * @generated from service kvstore.admin.v1.SecurityService
  */
 export const SecurityService: GenService<{
   /**
    * Revokes one client certificate. All nodes then reject it, also on open streams and together
-   * with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
-   * certificates that have not expired are already revoked.
+   * with a token or password. Idempotent. FAILED_PRECONDITION if 1,000 certificates that have not
+   * expired are already revoked.
    *
    * @generated from rpc kvstore.admin.v1.SecurityService.RevokeCertificate
    */
@@ -7895,7 +7881,7 @@ export const SecurityService: GenService<{
   },
   /**
    * Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
-   * revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+   * revoked. Idempotent. An exemption ends with the next cutoff.
    *
    * @generated from rpc kvstore.admin.v1.SecurityService.AllowCertificates
    */
@@ -7929,15 +7915,14 @@ export const SecurityService: GenService<{
   serviceDesc(file_kvstore_admin_v1_admin, 3);
 
 /**
- * Restores the history of keys from a backup. Release 0.5.0 lacks this service.
+ * Restores the history of keys from a backup.
  *
  * @generated from service kvstore.admin.v1.HistoryBackupService
  */
 export const HistoryBackupService: GenService<{
   /**
    * Creates the history policies of a backup, after BeginRestore and before the first batch. They
-   * replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
-   * cluster version 6.
+   * replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode.
    *
    * @generated from rpc kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies
    */

@@ -2268,7 +2268,7 @@ func (x *ClusterSettings) GetLeaderZones() *LeaderZones {
 }
 
 // An order of zones. Each group's leader is a healthy voter in the first zone that has one, and
-// unlisted zones come last. Needs cluster version 7.
+// unlisted zones come last.
 type LeaderZones struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Values of `kvstore.node.zone`, best first.
@@ -4124,7 +4124,7 @@ type ListBackupsResponse struct {
 	Total uint64 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	// The reason why the target cannot be listed, in which case `backups` is empty. Empty otherwise.
 	TargetError string `protobuf:"bytes,6,opt,name=target_error,json=targetError,proto3" json:"target_error,omitempty"`
-	// The backup that a node is running. Absent if there is none, and below cluster version 3.
+	// The backup that a node is running. Absent if there is none.
 	Running *RunningBackup `protobuf:"bytes,7,opt,name=running,proto3" json:"running,omitempty"`
 	// The failure of the last backup that a node ran. Absent if that backup succeeded.
 	LastFailure *BackupFailure `protobuf:"bytes,8,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
@@ -4434,11 +4434,11 @@ type BackupFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A human-readable reason.
 	Message string `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
-	// The time of the failure in seconds since the Unix epoch. 0 below cluster version 3.
+	// The time of the failure in seconds since the Unix epoch.
 	FailedSeconds float64 `protobuf:"fixed64,2,opt,name=failed_seconds,json=failedSeconds,proto3" json:"failed_seconds,omitempty"`
 	// True if the schedule started the backup.
 	Scheduled bool `protobuf:"varint,3,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
-	// The node that ran the backup. Empty below cluster version 3.
+	// The node that ran the backup.
 	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5451,8 +5451,7 @@ type LoadRowsRequest struct {
 	Number uint64 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
 	// The rows.
 	Rows []*LoadedRow `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`
-	// The leases whose home is this slice. Needs cluster version 3; check GetRing first, because
-	// release 0.2.0 ignores this field.
+	// The leases whose home is this slice.
 	Leases        []*LoadedLease `protobuf:"bytes,5,rep,name=leases,proto3" json:"leases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5612,8 +5611,7 @@ type LoadedRow struct {
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
 	// The remaining TTL in milliseconds. Absent if the key does not expire.
 	LivesMs *uint64 `protobuf:"varint,5,opt,name=lives_ms,json=livesMs,proto3,oneof" json:"lives_ms,omitempty"`
-	// The lease to which the key is attached. Cannot be combined with `lives_ms`. Needs cluster
-	// version 3, like `leases` in LoadRowsRequest.
+	// The lease to which the key is attached. Cannot be combined with `lives_ms`.
 	Lease         *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7101,7 +7099,7 @@ type User struct {
 	// Whether the user's credentials are rejected.
 	Disabled bool `protobuf:"varint,3,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	// The certificate names that authenticate as this user. Each is a full name with its type, for
-	// example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name, and needs cluster version 5.
+	// example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name.
 	Certificates []string `protobuf:"bytes,4,rep,name=certificates,proto3" json:"certificates,omitempty"`
 	// The maximum number of calls per second on each node. 0 means no limit.
 	Rate uint32 `protobuf:"varint,5,opt,name=rate,proto3" json:"rate,omitempty"`
@@ -8094,15 +8092,14 @@ type GetClusterHealthResponse struct {
 	PendingSplit *PendingSplit `protobuf:"bytes,3,opt,name=pending_split,json=pendingSplit,proto3" json:"pending_split,omitempty"`
 	// Whether the cluster is in etcd mode.
 	EtcdMode bool `protobuf:"varint,4,opt,name=etcd_mode,json=etcdMode,proto3" json:"etcd_mode,omitempty"`
-	// The current number of shards. Releases up to 0.4.0 report 0.
+	// The current number of shards.
 	Shards uint32 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
 	// The running change of the shard count. Absent if there is none.
 	Resharding *Resharding `protobuf:"bytes,6,opt,name=resharding,proto3" json:"resharding,omitempty"`
 	// A better shard count. Absent without `recommend_shards`, during a resharding, and if the
 	// observed requests would not gain from another count.
 	Recommendation *ShardRecommendation `protobuf:"bytes,7,opt,name=recommendation,proto3" json:"recommendation,omitempty"`
-	// Whether the lag of the voters was checked. False without `check_lag`, and in releases up to
-	// 0.5.0.
+	// Whether the lag of the voters was checked. False without `check_lag`.
 	LagChecked bool `protobuf:"varint,8,opt,name=lag_checked,json=lagChecked,proto3" json:"lag_checked,omitempty"`
 	// The cluster's leader zones, best first.
 	LeaderZones   []string `protobuf:"bytes,9,rep,name=leader_zones,json=leaderZones,proto3" json:"leader_zones,omitempty"`
@@ -8360,8 +8357,7 @@ func (x *ShardRecommendation) GetReason() string {
 	return ""
 }
 
-// The health of one node. The measurements are absent for a node that is down or standalone, and
-// below cluster version 4.
+// The health of one node. The measurements are absent for a node that is down or standalone.
 type NodeHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's id.
@@ -8386,7 +8382,7 @@ type NodeHealth struct {
 	// The URL of the node's etcd port. Empty outside etcd mode, and until the node has published it.
 	EtcdUrl string `protobuf:"bytes,10,opt,name=etcd_url,json=etcdUrl,proto3" json:"etcd_url,omitempty"`
 	// The node's links to the other members, ordered by peer. For a node other than the responding
-	// one, empty without all_links, if the node is unreachable, and below cluster version 5.
+	// one, empty without all_links and if the node is unreachable.
 	Links []*PeerLink `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
 	// A human-readable reason why the node holds no replica of any shard. Empty if it holds one, or
 	// is draining, leaving or lost.
@@ -10193,8 +10189,7 @@ type PredictSplitResponse struct {
 	Exact bool `protobuf:"varint,2,opt,name=exact,proto3" json:"exact,omitempty"`
 	// A human-readable warning about uneven shards. Empty if they are even enough.
 	Warning string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
-	// The disk space for the copy, ordered by node. Below cluster version 4, only the responding node
-	// is listed.
+	// The disk space for the copy, ordered by node.
 	Disks []*SplitDiskSpace `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	// A human-readable reason why SplitCluster would be rejected now, such as too little disk space.
 	// Empty if the resharding can start.
@@ -10467,8 +10462,7 @@ type GetEtcdModeResponse struct {
 	KeyBytesMax uint64 `protobuf:"varint,5,opt,name=key_bytes_max,json=keyBytesMax,proto3" json:"key_bytes_max,omitempty"`
 	// The responding node's limit on the size of a value.
 	ValueBytesMax uint64 `protobuf:"varint,6,opt,name=value_bytes_max,json=valueBytesMax,proto3" json:"value_bytes_max,omitempty"`
-	// The responding node's limit on the size of the history. 0 before cluster version 5, which is
-	// needed for `LoadEtcdRowsRequest.history` and `EndMigrationRequest.skip_revisions`.
+	// The responding node's limit on the size of the history.
 	HistoryBytesMax uint64 `protobuf:"varint,7,opt,name=history_bytes_max,json=historyBytesMax,proto3" json:"history_bytes_max,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -10825,7 +10819,7 @@ type VerifyMigrationResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A human-readable difference between the loaded rows and the source. Empty if none was found.
 	Difference string `protobuf:"bytes,1,opt,name=difference,proto3" json:"difference,omitempty"`
-	// A checksum of the stored keys, values and metadata. Absent if the node's release is 0.4.0.
+	// A checksum of the stored keys, values and metadata.
 	Digest        *uint64 `protobuf:"fixed64,2,opt,name=digest,proto3,oneof" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -11699,7 +11693,7 @@ type GetEncryptionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The nodes that responded, ordered by id.
 	Nodes []*NodeEncryption `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// The nodes that did not respond, or that run a release before 0.6.0, ordered by id.
+	// The nodes that did not respond, ordered by id.
 	Silent []*SilentNode `protobuf:"bytes,2,rep,name=silent,proto3" json:"silent,omitempty"`
 	// The keys of the responding nodes, active keys first. Empty if none of those nodes has a key.
 	Keys          []*KeySummary `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
@@ -12582,8 +12576,7 @@ type LoadHistoryPoliciesRequest struct {
 	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
 	// The policies, whose prefixes must not overlap.
 	Policies []*LoadedHistoryPolicy `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
-	// The clock epochs and the purged prefixes of the history, in the backup's encoding. Needs cluster
-	// version 7.
+	// The clock epochs and the purged prefixes of the history, in the backup's encoding.
 	TimeRecords   []byte `protobuf:"bytes,3,opt,name=time_records,json=timeRecords,proto3" json:"time_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -12652,7 +12645,7 @@ type LoadedHistoryPolicy struct {
 	// The time since which the history is complete, in milliseconds since the Unix epoch. Absent if
 	// the policy was not ready.
 	CompleteSinceMs *uint64 `protobuf:"varint,4,opt,name=complete_since_ms,json=completeSinceMs,proto3,oneof" json:"complete_since_ms,omitempty"`
-	// The pattern of the covered keys, in place of `prefix`. Needs cluster version 7.
+	// The pattern of the covered keys, in place of `prefix`.
 	Pattern       string `protobuf:"bytes,5,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

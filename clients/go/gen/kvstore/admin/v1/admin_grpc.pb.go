@@ -83,16 +83,14 @@ type AdminServiceClient interface {
 	Observe(ctx context.Context, in *ObserveRequest, opts ...grpc.CallOption) (*ObserveResponse, error)
 	// Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
 	// history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
-	// other nodes. Below cluster version 3, all other nodes are listed as silent.
+	// other nodes.
 	GetMetricsHistory(ctx context.Context, in *GetMetricsHistoryRequest, opts ...grpc.CallOption) (*GetMetricsHistoryResponse, error)
 	// Returns the status and current metrics of any node. Needs no quorum. For another node, returns
-	// UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
-	// cluster version 3.
+	// UNAVAILABLE if that node does not respond within two seconds.
 	InspectNode(ctx context.Context, in *InspectNodeRequest, opts ...grpc.CallOption) (*InspectNodeResponse, error)
 	// Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode.
 	GetNodeConfig(ctx context.Context, in *GetNodeConfigRequest, opts ...grpc.CallOption) (*GetNodeConfigResponse, error)
-	// Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
-	// version 3, all other nodes are listed as silent.
+	// Like ListSlow, for any node or for all nodes. Needs the admin permission.
 	ListClusterSlow(ctx context.Context, in *ListClusterSlowRequest, opts ...grpc.CallOption) (*ListClusterSlowResponse, error)
 	// Lists the nodes of the cluster.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
@@ -131,13 +129,12 @@ type AdminServiceClient interface {
 	// them. Returns immediately. GetClusterHealth reports the progress, and the same request with
 	// `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
 	// down or lacks disk space, the node is standalone, another resharding is running, or the request
-	// contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
-	// into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
+	// contradicts the nodes' settings.
 	SplitCluster(ctx context.Context, in *SplitClusterRequest, opts ...grpc.CallOption) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-	// Returns immediately; poll GetCheck for the results. If the same check is already running on this
-	// node, returns that one. FAILED_PRECONDITION below cluster version 3.
+	// Returns immediately; poll GetCheck for the results. If the same check is already running on
+	// this node, returns that one.
 	StartCheck(ctx context.Context, in *StartCheckRequest, opts ...grpc.CallOption) (*StartCheckResponse, error)
 	// Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
 	// the coordinating node has restarted, or has started four newer checks.
@@ -157,8 +154,8 @@ type AdminServiceClient interface {
 	// within 10 seconds. Without a quorum, the running backup and the failure may be stale.
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
 	// Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
-	// for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
-	// running nodes can use the same target, during a restore, and below cluster version 3.
+	// for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless
+	// all running nodes can use the same target, and during a restore.
 	StartBackup(ctx context.Context, in *StartBackupRequest, opts ...grpc.CallOption) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
 	// EndBackup, or until it has not been read for 10 minutes.
@@ -197,7 +194,7 @@ type AdminServiceClient interface {
 	//
 	// SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
 	// the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
-	// fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+	// fail with reason VERSION_MISMATCH if it does not hold.
 	GetAccess(ctx context.Context, in *GetAccessRequest, opts ...grpc.CallOption) (*GetAccessResponse, error)
 	// Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
 	// including on open streams.
@@ -709,16 +706,14 @@ type AdminServiceServer interface {
 	Observe(context.Context, *ObserveRequest) (*ObserveResponse, error)
 	// Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
 	// history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
-	// other nodes. Below cluster version 3, all other nodes are listed as silent.
+	// other nodes.
 	GetMetricsHistory(context.Context, *GetMetricsHistoryRequest) (*GetMetricsHistoryResponse, error)
 	// Returns the status and current metrics of any node. Needs no quorum. For another node, returns
-	// UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
-	// cluster version 3.
+	// UNAVAILABLE if that node does not respond within two seconds.
 	InspectNode(context.Context, *InspectNodeRequest) (*InspectNodeResponse, error)
 	// Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode.
 	GetNodeConfig(context.Context, *GetNodeConfigRequest) (*GetNodeConfigResponse, error)
-	// Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
-	// version 3, all other nodes are listed as silent.
+	// Like ListSlow, for any node or for all nodes. Needs the admin permission.
 	ListClusterSlow(context.Context, *ListClusterSlowRequest) (*ListClusterSlowResponse, error)
 	// Lists the nodes of the cluster.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
@@ -757,13 +752,12 @@ type AdminServiceServer interface {
 	// them. Returns immediately. GetClusterHealth reports the progress, and the same request with
 	// `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
 	// down or lacks disk space, the node is standalone, another resharding is running, or the request
-	// contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
-	// into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
+	// contradicts the nodes' settings.
 	SplitCluster(context.Context, *SplitClusterRequest) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-	// Returns immediately; poll GetCheck for the results. If the same check is already running on this
-	// node, returns that one. FAILED_PRECONDITION below cluster version 3.
+	// Returns immediately; poll GetCheck for the results. If the same check is already running on
+	// this node, returns that one.
 	StartCheck(context.Context, *StartCheckRequest) (*StartCheckResponse, error)
 	// Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
 	// the coordinating node has restarted, or has started four newer checks.
@@ -783,8 +777,8 @@ type AdminServiceServer interface {
 	// within 10 seconds. Without a quorum, the running backup and the failure may be stale.
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
 	// Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
-	// for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
-	// running nodes can use the same target, during a restore, and below cluster version 3.
+	// for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless
+	// all running nodes can use the same target, and during a restore.
 	StartBackup(context.Context, *StartBackupRequest) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
 	// EndBackup, or until it has not been read for 10 minutes.
@@ -823,7 +817,7 @@ type AdminServiceServer interface {
 	//
 	// SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
 	// the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
-	// fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+	// fail with reason VERSION_MISMATCH if it does not hold.
 	GetAccess(context.Context, *GetAccessRequest) (*GetAccessResponse, error)
 	// Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
 	// including on open streams.
@@ -2041,7 +2035,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+// Reports node health, and handles maintenance and emergencies.
 type MaintenanceServiceClient interface {
 	// Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
 	// a working disk.
@@ -2049,28 +2043,26 @@ type MaintenanceServiceClient interface {
 	// Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
 	// replaced automatically while it is down. Returns once the decision is committed. Idempotent.
 	// FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
-	// is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
+	// is already cordoned, and if no other node could lead one of its groups.
 	CordonNode(ctx context.Context, in *CordonNodeRequest, opts ...grpc.CallOption) (*CordonNodeResponse, error)
 	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
 	UncordonNode(ctx context.Context, in *UncordonNodeRequest, opts ...grpc.CallOption) (*UncordonNodeResponse, error)
 	// Cancels a resharding before its switch, and erases its copies. The shard count then changes
-	// only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
-	// version 4.
+	// only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete.
 	CancelSplit(ctx context.Context, in *CancelSplitRequest, opts ...grpc.CallOption) (*CancelSplitResponse, error)
 	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
 	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
 	RevokeLeases(ctx context.Context, in *RevokeLeasesRequest, opts ...grpc.CallOption) (*RevokeLeasesResponse, error)
 	// Returns the settings of continuous backup, and the periods that can be restored.
 	GetContinuousBackup(ctx context.Context, in *GetContinuousBackupRequest, opts ...grpc.CallOption) (*GetContinuousBackupResponse, error)
-	// Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
-	// schedule, a usable target or a change log, and below cluster version 4.
+	// Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a
+	// backup schedule, a usable target or a change log.
 	SetContinuousBackup(ctx context.Context, in *SetContinuousBackupRequest, opts ...grpc.CallOption) (*SetContinuousBackupResponse, error)
 	// Returns the most recent events of the cluster, newest first.
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	// Records the end of a restore into a live cluster, which otherwise looks like ordinary writes.
 	RecordRestore(ctx context.Context, in *RecordRestoreRequest, opts ...grpc.CallOption) (*RecordRestoreResponse, error)
-	// Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
-	// cluster version 4.
+	// Delays the next automatic split. FAILED_PRECONDITION while a resharding is running.
 	PostponeSplit(ctx context.Context, in *PostponeSplitRequest, opts ...grpc.CallOption) (*PostponeSplitResponse, error)
 	// Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
 	// Changes nothing, and succeeds even if a node lacks that space.
@@ -2263,7 +2255,7 @@ func (c *maintenanceServiceClient) EndMigration(ctx context.Context, in *EndMigr
 // All implementations must embed UnimplementedMaintenanceServiceServer
 // for forward compatibility.
 //
-// Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+// Reports node health, and handles maintenance and emergencies.
 type MaintenanceServiceServer interface {
 	// Returns the health of all members, as the responding node knows it. Needs neither a quorum nor
 	// a working disk.
@@ -2271,28 +2263,26 @@ type MaintenanceServiceServer interface {
 	// Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
 	// replaced automatically while it is down. Returns once the decision is committed. Idempotent.
 	// FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
-	// is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
+	// is already cordoned, and if no other node could lead one of its groups.
 	CordonNode(context.Context, *CordonNodeRequest) (*CordonNodeResponse, error)
 	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
 	UncordonNode(context.Context, *UncordonNodeRequest) (*UncordonNodeResponse, error)
 	// Cancels a resharding before its switch, and erases its copies. The shard count then changes
-	// only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
-	// version 4.
+	// only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete.
 	CancelSplit(context.Context, *CancelSplitRequest) (*CancelSplitResponse, error)
 	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
 	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
 	RevokeLeases(context.Context, *RevokeLeasesRequest) (*RevokeLeasesResponse, error)
 	// Returns the settings of continuous backup, and the periods that can be restored.
 	GetContinuousBackup(context.Context, *GetContinuousBackupRequest) (*GetContinuousBackupResponse, error)
-	// Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
-	// schedule, a usable target or a change log, and below cluster version 4.
+	// Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a
+	// backup schedule, a usable target or a change log.
 	SetContinuousBackup(context.Context, *SetContinuousBackupRequest) (*SetContinuousBackupResponse, error)
 	// Returns the most recent events of the cluster, newest first.
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	// Records the end of a restore into a live cluster, which otherwise looks like ordinary writes.
 	RecordRestore(context.Context, *RecordRestoreRequest) (*RecordRestoreResponse, error)
-	// Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
-	// cluster version 4.
+	// Delays the next automatic split. FAILED_PRECONDITION while a resharding is running.
 	PostponeSplit(context.Context, *PostponeSplitRequest) (*PostponeSplitResponse, error)
 	// Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
 	// Changes nothing, and succeeds even if a node lacks that space.
@@ -2766,11 +2756,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+// Manages what only a cluster in etcd mode has.
 type EtcdAdminServiceClient interface {
 	// Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
-	// of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
-	// version 5.
+	// of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode.
 	SetPassword(ctx context.Context, in *SetPasswordRequest, opts ...grpc.CallOption) (*SetPasswordResponse, error)
 	// Removes a user's password, and revokes the tokens that were issued for it.
 	DeletePassword(ctx context.Context, in *DeletePasswordRequest, opts ...grpc.CallOption) (*DeletePasswordResponse, error)
@@ -2780,7 +2769,7 @@ type EtcdAdminServiceClient interface {
 	// client may call it.
 	GetKeyspace(ctx context.Context, in *GetKeyspaceRequest, opts ...grpc.CallOption) (*GetKeyspaceResponse, error)
 	// Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
-	// for the key, etcd mode and cluster version 5.
+	// for the key, and etcd mode.
 	GetKeyHistory(ctx context.Context, in *GetKeyHistoryRequest, opts ...grpc.CallOption) (*GetKeyHistoryResponse, error)
 }
 
@@ -2846,11 +2835,10 @@ func (c *etcdAdminServiceClient) GetKeyHistory(ctx context.Context, in *GetKeyHi
 // All implementations must embed UnimplementedEtcdAdminServiceServer
 // for forward compatibility.
 //
-// Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+// Manages what only a cluster in etcd mode has.
 type EtcdAdminServiceServer interface {
 	// Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
-	// of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
-	// version 5.
+	// of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode.
 	SetPassword(context.Context, *SetPasswordRequest) (*SetPasswordResponse, error)
 	// Removes a user's password, and revokes the tokens that were issued for it.
 	DeletePassword(context.Context, *DeletePasswordRequest) (*DeletePasswordResponse, error)
@@ -2860,7 +2848,7 @@ type EtcdAdminServiceServer interface {
 	// client may call it.
 	GetKeyspace(context.Context, *GetKeyspaceRequest) (*GetKeyspaceResponse, error)
 	// Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
-	// for the key, etcd mode and cluster version 5.
+	// for the key, and etcd mode.
 	GetKeyHistory(context.Context, *GetKeyHistoryRequest) (*GetKeyHistoryResponse, error)
 	mustEmbedUnimplementedEtcdAdminServiceServer()
 }
@@ -3043,17 +3031,16 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-// rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-// certificate.
+// rest. `kvstore cert show` and the audit log print the id of a certificate.
 type SecurityServiceClient interface {
 	// Revokes one client certificate. All nodes then reject it, also on open streams and together
-	// with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
-	// certificates that have not expired are already revoked.
+	// with a token or password. Idempotent. FAILED_PRECONDITION if 1,000 certificates that have not
+	// expired are already revoked.
 	RevokeCertificate(ctx context.Context, in *RevokeCertificateRequest, opts ...grpc.CallOption) (*RevokeCertificateResponse, error)
 	// Undoes the revocation of one certificate.
 	ReinstateCertificate(ctx context.Context, in *ReinstateCertificateRequest, opts ...grpc.CallOption) (*ReinstateCertificateResponse, error)
 	// Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
-	// revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+	// revoked. Idempotent. An exemption ends with the next cutoff.
 	AllowCertificates(ctx context.Context, in *AllowCertificatesRequest, opts ...grpc.CallOption) (*AllowCertificatesResponse, error)
 	// Lists the revoked certificates, and the users' cutoffs with their exemptions.
 	ListCertificateRules(ctx context.Context, in *ListCertificateRulesRequest, opts ...grpc.CallOption) (*ListCertificateRulesResponse, error)
@@ -3125,17 +3112,16 @@ func (c *securityServiceClient) GetEncryption(ctx context.Context, in *GetEncryp
 // for forward compatibility.
 //
 // Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-// rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-// certificate.
+// rest. `kvstore cert show` and the audit log print the id of a certificate.
 type SecurityServiceServer interface {
 	// Revokes one client certificate. All nodes then reject it, also on open streams and together
-	// with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
-	// certificates that have not expired are already revoked.
+	// with a token or password. Idempotent. FAILED_PRECONDITION if 1,000 certificates that have not
+	// expired are already revoked.
 	RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error)
 	// Undoes the revocation of one certificate.
 	ReinstateCertificate(context.Context, *ReinstateCertificateRequest) (*ReinstateCertificateResponse, error)
 	// Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
-	// revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+	// revoked. Idempotent. An exemption ends with the next cutoff.
 	AllowCertificates(context.Context, *AllowCertificatesRequest) (*AllowCertificatesResponse, error)
 	// Lists the revoked certificates, and the users' cutoffs with their exemptions.
 	ListCertificateRules(context.Context, *ListCertificateRulesRequest) (*ListCertificateRulesResponse, error)
@@ -3319,11 +3305,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Restores the history of keys from a backup. Release 0.5.0 lacks this service.
+// Restores the history of keys from a backup.
 type HistoryBackupServiceClient interface {
 	// Creates the history policies of a backup, after BeginRestore and before the first batch. They
-	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
-	// cluster version 6.
+	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode.
 	LoadHistoryPolicies(ctx context.Context, in *LoadHistoryPoliciesRequest, opts ...grpc.CallOption) (*LoadHistoryPoliciesResponse, error)
 	// Like LoadRows, for the history of keys that those policies cover.
 	LoadHistory(ctx context.Context, in *LoadHistoryRequest, opts ...grpc.CallOption) (*LoadHistoryResponse, error)
@@ -3361,11 +3346,10 @@ func (c *historyBackupServiceClient) LoadHistory(ctx context.Context, in *LoadHi
 // All implementations must embed UnimplementedHistoryBackupServiceServer
 // for forward compatibility.
 //
-// Restores the history of keys from a backup. Release 0.5.0 lacks this service.
+// Restores the history of keys from a backup.
 type HistoryBackupServiceServer interface {
 	// Creates the history policies of a backup, after BeginRestore and before the first batch. They
-	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
-	// cluster version 6.
+	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode.
 	LoadHistoryPolicies(context.Context, *LoadHistoryPoliciesRequest) (*LoadHistoryPoliciesResponse, error)
 	// Like LoadRows, for the history of keys that those policies cover.
 	LoadHistory(context.Context, *LoadHistoryRequest) (*LoadHistoryResponse, error)

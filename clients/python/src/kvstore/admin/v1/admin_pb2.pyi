@@ -1197,7 +1197,7 @@ Global___ClusterSettings: _TypeAlias = ClusterSettings  # noqa: Y015
 @_typing.final
 class LeaderZones(_message.Message):
     """An order of zones. Each group's leader is a healthy voter in the first zone that has one, and
-    unlisted zones come last. Needs cluster version 7.
+    unlisted zones come last.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -2180,7 +2180,7 @@ class ListBackupsResponse(_message.Message):
 
     @_builtins.property
     def running(self) -> Global___RunningBackup:
-        """The backup that a node is running. Absent if there is none, and below cluster version 3."""
+        """The backup that a node is running. Absent if there is none."""
 
     @_builtins.property
     def last_failure(self) -> Global___BackupFailure:
@@ -2319,11 +2319,11 @@ class BackupFailure(_message.Message):
     message: _builtins.str
     """A human-readable reason."""
     failed_seconds: _builtins.float
-    """The time of the failure in seconds since the Unix epoch. 0 below cluster version 3."""
+    """The time of the failure in seconds since the Unix epoch."""
     scheduled: _builtins.bool
     """True if the schedule started the backup."""
     node: _builtins.str
-    """The node that ran the backup. Empty below cluster version 3."""
+    """The node that ran the backup."""
     def __init__(
         self,
         *,
@@ -2825,9 +2825,7 @@ class LoadRowsRequest(_message.Message):
 
     @_builtins.property
     def leases(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedLease]:
-        """The leases whose home is this slice. Needs cluster version 3; check GetRing first, because
-        release 0.2.0 ignores this field.
-        """
+        """The leases whose home is this slice."""
 
     def __init__(
         self,
@@ -2903,9 +2901,7 @@ class LoadedRow(_message.Message):
     lives_ms: _builtins.int
     """The remaining TTL in milliseconds. Absent if the key does not expire."""
     lease: _builtins.int
-    """The lease to which the key is attached. Cannot be combined with `lives_ms`. Needs cluster
-    version 3, like `leases` in LoadRowsRequest.
-    """
+    """The lease to which the key is attached. Cannot be combined with `lives_ms`."""
     def __init__(
         self,
         *,
@@ -3645,7 +3641,7 @@ class User(_message.Message):
     @_builtins.property
     def certificates(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The certificate names that authenticate as this user. Each is a full name with its type, for
-        example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name, and needs cluster version 5.
+        example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name.
         """
 
     @_builtins.property
@@ -4150,11 +4146,9 @@ class GetClusterHealthResponse(_message.Message):
     etcd_mode: _builtins.bool
     """Whether the cluster is in etcd mode."""
     shards: _builtins.int
-    """The current number of shards. Releases up to 0.4.0 report 0."""
+    """The current number of shards."""
     lag_checked: _builtins.bool
-    """Whether the lag of the voters was checked. False without `check_lag`, and in releases up to
-    0.5.0.
-    """
+    """Whether the lag of the voters was checked. False without `check_lag`."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeHealth]:
         """The members, ordered by id. Empty until the responding node has joined its cluster."""
@@ -4280,9 +4274,7 @@ Global___ShardRecommendation: _TypeAlias = ShardRecommendation  # noqa: Y015
 
 @_typing.final
 class NodeHealth(_message.Message):
-    """The health of one node. The measurements are absent for a node that is down or standalone, and
-    below cluster version 4.
-    """
+    """The health of one node. The measurements are absent for a node that is down or standalone."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4331,7 +4323,7 @@ class NodeHealth(_message.Message):
     @_builtins.property
     def links(self) -> _containers.RepeatedCompositeFieldContainer[Global___PeerLink]:
         """The node's links to the other members, ordered by peer. For a node other than the responding
-        one, empty without all_links, if the node is unreachable, and below cluster version 5.
+        one, empty without all_links and if the node is unreachable.
         """
 
     @_builtins.property
@@ -5244,9 +5236,7 @@ class PredictSplitResponse(_message.Message):
 
     @_builtins.property
     def disks(self) -> _containers.RepeatedCompositeFieldContainer[Global___SplitDiskSpace]:
-        """The disk space for the copy, ordered by node. Below cluster version 4, only the responding node
-        is listed.
-        """
+        """The disk space for the copy, ordered by node."""
 
     @_builtins.property
     def effects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -5382,9 +5372,7 @@ class GetEtcdModeResponse(_message.Message):
     value_bytes_max: _builtins.int
     """The responding node's limit on the size of a value."""
     history_bytes_max: _builtins.int
-    """The responding node's limit on the size of the history. 0 before cluster version 5, which is
-    needed for `LoadEtcdRowsRequest.history` and `EndMigrationRequest.skip_revisions`.
-    """
+    """The responding node's limit on the size of the history."""
     def __init__(
         self,
         *,
@@ -5551,7 +5539,7 @@ class VerifyMigrationResponse(_message.Message):
     difference: _builtins.str
     """A human-readable difference between the loaded rows and the source. Empty if none was found."""
     digest: _builtins.int
-    """A checksum of the stored keys, values and metadata. Absent if the node's release is 0.4.0."""
+    """A checksum of the stored keys, values and metadata."""
     def __init__(
         self,
         *,
@@ -5982,7 +5970,7 @@ class GetEncryptionResponse(_message.Message):
 
     @_builtins.property
     def silent(self) -> _containers.RepeatedCompositeFieldContainer[Global___SilentNode]:
-        """The nodes that did not respond, or that run a release before 0.6.0, ordered by id."""
+        """The nodes that did not respond, ordered by id."""
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeySummary]:
@@ -6422,9 +6410,7 @@ class LoadHistoryPoliciesRequest(_message.Message):
     run: _builtins.int
     """The restore's id, from BeginRestoreResponse."""
     time_records: _builtins.bytes
-    """The clock epochs and the purged prefixes of the history, in the backup's encoding. Needs cluster
-    version 7.
-    """
+    """The clock epochs and the purged prefixes of the history, in the backup's encoding."""
     @_builtins.property
     def policies(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedHistoryPolicy]:
         """The policies, whose prefixes must not overlap."""
@@ -6466,7 +6452,7 @@ class LoadedHistoryPolicy(_message.Message):
     the policy was not ready.
     """
     pattern: _builtins.str
-    """The pattern of the covered keys, in place of `prefix`. Needs cluster version 7."""
+    """The pattern of the covered keys, in place of `prefix`."""
     def __init__(
         self,
         *,

@@ -290,7 +290,7 @@ class AdminServiceServicer:
     def GetMetricsHistory(self, request, context):
         """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
         history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
-        other nodes. Below cluster version 3, all other nodes are listed as silent.
+        other nodes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -298,8 +298,7 @@ class AdminServiceServicer:
 
     def InspectNode(self, request, context):
         """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
-        UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
-        cluster version 3.
+        UNAVAILABLE if that node does not respond within two seconds.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -313,8 +312,7 @@ class AdminServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListClusterSlow(self, request, context):
-        """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
-        version 3, all other nodes are listed as silent.
+        """Like ListSlow, for any node or for all nodes. Needs the admin permission.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -413,8 +411,7 @@ class AdminServiceServicer:
         them. Returns immediately. GetClusterHealth reports the progress, and the same request with
         `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
         down or lacks disk space, the node is standalone, another resharding is running, or the request
-        contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
-        into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
+        contradicts the nodes' settings.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -423,8 +420,8 @@ class AdminServiceServicer:
     def StartCheck(self, request, context):
         """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
         their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-        Returns immediately; poll GetCheck for the results. If the same check is already running on this
-        node, returns that one. FAILED_PRECONDITION below cluster version 3.
+        Returns immediately; poll GetCheck for the results. If the same check is already running on
+        this node, returns that one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -479,8 +476,8 @@ class AdminServiceServicer:
 
     def StartBackup(self, request, context):
         """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
-        for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
-        running nodes can use the same target, during a restore, and below cluster version 3.
+        for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless
+        all running nodes can use the same target, and during a restore.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -589,7 +586,7 @@ class AdminServiceServicer:
 
         SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
         the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
-        fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+        fail with reason VERSION_MISMATCH if it does not hold.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2128,7 +2125,7 @@ class AdminService:
 
 
 class MaintenanceServiceStub:
-    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+    """Reports node health, and handles maintenance and emergencies.
     """
 
     def __init__(self, channel):
@@ -2220,7 +2217,7 @@ class MaintenanceServiceStub:
 
 
 class MaintenanceServiceServicer:
-    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+    """Reports node health, and handles maintenance and emergencies.
     """
 
     def GetClusterHealth(self, request, context):
@@ -2235,7 +2232,7 @@ class MaintenanceServiceServicer:
         """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
         replaced automatically while it is down. Returns once the decision is committed. Idempotent.
         FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
-        is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
+        is already cordoned, and if no other node could lead one of its groups.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2250,8 +2247,7 @@ class MaintenanceServiceServicer:
 
     def CancelSplit(self, request, context):
         """Cancels a resharding before its switch, and erases its copies. The shard count then changes
-        only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
-        version 4.
+        only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2273,8 +2269,8 @@ class MaintenanceServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetContinuousBackup(self, request, context):
-        """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
-        schedule, a usable target or a change log, and below cluster version 4.
+        """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a
+        backup schedule, a usable target or a change log.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2295,8 +2291,7 @@ class MaintenanceServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PostponeSplit(self, request, context):
-        """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
-        cluster version 4.
+        """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2441,7 +2436,7 @@ def add_MaintenanceServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MaintenanceService:
-    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service.
+    """Reports node health, and handles maintenance and emergencies.
     """
 
     @staticmethod
@@ -2878,7 +2873,7 @@ class MaintenanceService:
 
 
 class EtcdAdminServiceStub:
-    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+    """Manages what only a cluster in etcd mode has.
     """
 
     def __init__(self, channel):
@@ -2915,13 +2910,12 @@ class EtcdAdminServiceStub:
 
 
 class EtcdAdminServiceServicer:
-    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+    """Manages what only a cluster in etcd mode has.
     """
 
     def SetPassword(self, request, context):
         """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
-        of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
-        version 5.
+        of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2951,7 +2945,7 @@ class EtcdAdminServiceServicer:
 
     def GetKeyHistory(self, request, context):
         """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
-        for the key, etcd mode and cluster version 5.
+        for the key, and etcd mode.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2994,7 +2988,7 @@ def add_EtcdAdminServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class EtcdAdminService:
-    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+    """Manages what only a cluster in etcd mode has.
     """
 
     @staticmethod
@@ -3135,8 +3129,7 @@ class EtcdAdminService:
 
 class SecurityServiceStub:
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-    certificate.
+    rest. `kvstore cert show` and the audit log print the id of a certificate.
     """
 
     def __init__(self, channel):
@@ -3174,14 +3167,13 @@ class SecurityServiceStub:
 
 class SecurityServiceServicer:
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-    certificate.
+    rest. `kvstore cert show` and the audit log print the id of a certificate.
     """
 
     def RevokeCertificate(self, request, context):
         """Revokes one client certificate. All nodes then reject it, also on open streams and together
-        with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
-        certificates that have not expired are already revoked.
+        with a token or password. Idempotent. FAILED_PRECONDITION if 1,000 certificates that have not
+        expired are already revoked.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -3196,7 +3188,7 @@ class SecurityServiceServicer:
 
     def AllowCertificates(self, request, context):
         """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
-        revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+        revoked. Idempotent. An exemption ends with the next cutoff.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -3255,8 +3247,7 @@ def add_SecurityServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class SecurityService:
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-    certificate.
+    rest. `kvstore cert show` and the audit log print the id of a certificate.
     """
 
     @staticmethod
@@ -3396,7 +3387,7 @@ class SecurityService:
 
 
 class HistoryBackupServiceStub:
-    """Restores the history of keys from a backup. Release 0.5.0 lacks this service.
+    """Restores the history of keys from a backup.
     """
 
     def __init__(self, channel):
@@ -3418,13 +3409,12 @@ class HistoryBackupServiceStub:
 
 
 class HistoryBackupServiceServicer:
-    """Restores the history of keys from a backup. Release 0.5.0 lacks this service.
+    """Restores the history of keys from a backup.
     """
 
     def LoadHistoryPolicies(self, request, context):
         """Creates the history policies of a backup, after BeginRestore and before the first batch. They
-        replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
-        cluster version 6.
+        replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -3459,7 +3449,7 @@ def add_HistoryBackupServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class HistoryBackupService:
-    """Restores the history of keys from a backup. Release 0.5.0 lacks this service.
+    """Restores the history of keys from a backup.
     """
 
     @staticmethod

@@ -43,19 +43,16 @@ class AdminServiceStub:
     GetMetricsHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetMetricsHistoryRequest, _admin_pb2.GetMetricsHistoryResponse]
     """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
     history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
-    other nodes. Below cluster version 3, all other nodes are listed as silent.
+    other nodes.
     """
     InspectNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.InspectNodeRequest, _admin_pb2.InspectNodeResponse]
     """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
-    UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
-    cluster version 3.
+    UNAVAILABLE if that node does not respond within two seconds.
     """
     GetNodeConfig: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetNodeConfigRequest, _admin_pb2.GetNodeConfigResponse]
     """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
     ListClusterSlow: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListClusterSlowRequest, _admin_pb2.ListClusterSlowResponse]
-    """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
-    version 3, all other nodes are listed as silent.
-    """
+    """Like ListSlow, for any node or for all nodes. Needs the admin permission."""
     ListNodes: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListNodesRequest, _admin_pb2.ListNodesResponse]
     """Lists the nodes of the cluster."""
     AddNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AddNodeRequest, _admin_pb2.AddNodeResponse]
@@ -101,14 +98,13 @@ class AdminServiceStub:
     them. Returns immediately. GetClusterHealth reports the progress, and the same request with
     `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
     down or lacks disk space, the node is standalone, another resharding is running, or the request
-    contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
-    into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
+    contradicts the nodes' settings.
     """
     StartCheck: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartCheckRequest, _admin_pb2.StartCheckResponse]
     """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
     their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-    Returns immediately; poll GetCheck for the results. If the same check is already running on this
-    node, returns that one. FAILED_PRECONDITION below cluster version 3.
+    Returns immediately; poll GetCheck for the results. If the same check is already running on
+    this node, returns that one.
     """
     GetCheck: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetCheckRequest, _admin_pb2.GetCheckResponse]
     """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
@@ -133,8 +129,8 @@ class AdminServiceStub:
     """
     StartBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.StartBackupResponse]
     """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
-    for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
-    running nodes can use the same target, during a restore, and below cluster version 3.
+    for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless
+    all running nodes can use the same target, and during a restore.
     """
     BeginBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.BeginBackupRequest, _admin_pb2.BeginBackupResponse]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
@@ -180,7 +176,7 @@ class AdminServiceStub:
 
     SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
     the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
-    fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+    fail with reason VERSION_MISMATCH if it does not hold.
     """
     SetRole: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetRoleRequest, _admin_pb2.SetRoleResponse]
     """Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
@@ -214,19 +210,16 @@ class AdminServiceAsyncStub(AdminServiceStub):
     GetMetricsHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetMetricsHistoryRequest, _admin_pb2.GetMetricsHistoryResponse]  # type: ignore[assignment]
     """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
     history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
-    other nodes. Below cluster version 3, all other nodes are listed as silent.
+    other nodes.
     """
     InspectNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.InspectNodeRequest, _admin_pb2.InspectNodeResponse]  # type: ignore[assignment]
     """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
-    UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
-    cluster version 3.
+    UNAVAILABLE if that node does not respond within two seconds.
     """
     GetNodeConfig: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetNodeConfigRequest, _admin_pb2.GetNodeConfigResponse]  # type: ignore[assignment]
     """Like GetConfig, for any node. Needs the admin permission, and fails like InspectNode."""
     ListClusterSlow: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListClusterSlowRequest, _admin_pb2.ListClusterSlowResponse]  # type: ignore[assignment]
-    """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
-    version 3, all other nodes are listed as silent.
-    """
+    """Like ListSlow, for any node or for all nodes. Needs the admin permission."""
     ListNodes: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListNodesRequest, _admin_pb2.ListNodesResponse]  # type: ignore[assignment]
     """Lists the nodes of the cluster."""
     AddNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.AddNodeRequest, _admin_pb2.AddNodeResponse]  # type: ignore[assignment]
@@ -272,14 +265,13 @@ class AdminServiceAsyncStub(AdminServiceStub):
     them. Returns immediately. GetClusterHealth reports the progress, and the same request with
     `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
     down or lacks disk space, the node is standalone, another resharding is running, or the request
-    contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
-    into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
+    contradicts the nodes' settings.
     """
     StartCheck: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartCheckRequest, _admin_pb2.StartCheckResponse]  # type: ignore[assignment]
     """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
     their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-    Returns immediately; poll GetCheck for the results. If the same check is already running on this
-    node, returns that one. FAILED_PRECONDITION below cluster version 3.
+    Returns immediately; poll GetCheck for the results. If the same check is already running on
+    this node, returns that one.
     """
     GetCheck: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetCheckRequest, _admin_pb2.GetCheckResponse]  # type: ignore[assignment]
     """Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
@@ -304,8 +296,8 @@ class AdminServiceAsyncStub(AdminServiceStub):
     """
     StartBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.StartBackupRequest, _admin_pb2.StartBackupResponse]  # type: ignore[assignment]
     """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
-    for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
-    running nodes can use the same target, during a restore, and below cluster version 3.
+    for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless
+    all running nodes can use the same target, and during a restore.
     """
     BeginBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.BeginBackupRequest, _admin_pb2.BeginBackupResponse]  # type: ignore[assignment]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
@@ -351,7 +343,7 @@ class AdminServiceAsyncStub(AdminServiceStub):
 
     SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
     the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
-    fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+    fail with reason VERSION_MISMATCH if it does not hold.
     """
     SetRole: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetRoleRequest, _admin_pb2.SetRoleResponse]  # type: ignore[assignment]
     """Creates a role or replaces its permissions. The change takes effect immediately on all nodes,
@@ -400,7 +392,7 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_admin_pb2.GetMetricsHistoryResponse, _abc.Awaitable[_admin_pb2.GetMetricsHistoryResponse]]:
         """Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
         history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
-        other nodes. Below cluster version 3, all other nodes are listed as silent.
+        other nodes.
         """
 
     @_abc_1.abstractmethod
@@ -410,8 +402,7 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.InspectNodeResponse, _abc.Awaitable[_admin_pb2.InspectNodeResponse]]:
         """Returns the status and current metrics of any node. Needs no quorum. For another node, returns
-        UNAVAILABLE if that node does not respond within two seconds, and FAILED_PRECONDITION below
-        cluster version 3.
+        UNAVAILABLE if that node does not respond within two seconds.
         """
 
     @_abc_1.abstractmethod
@@ -428,9 +419,7 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ListClusterSlowRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ListClusterSlowResponse, _abc.Awaitable[_admin_pb2.ListClusterSlowResponse]]:
-        """Like ListSlow, for any node or for all nodes. Needs the admin permission. Below cluster
-        version 3, all other nodes are listed as silent.
-        """
+        """Like ListSlow, for any node or for all nodes. Needs the admin permission."""
 
     @_abc_1.abstractmethod
     def ListNodes(
@@ -548,8 +537,7 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
         them. Returns immediately. GetClusterHealth reports the progress, and the same request with
         `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
         down or lacks disk space, the node is standalone, another resharding is running, or the request
-        contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
-        into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
+        contradicts the nodes' settings.
         """
 
     @_abc_1.abstractmethod
@@ -560,8 +548,8 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_admin_pb2.StartCheckResponse, _abc.Awaitable[_admin_pb2.StartCheckResponse]]:
         """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
         their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-        Returns immediately; poll GetCheck for the results. If the same check is already running on this
-        node, returns that one. FAILED_PRECONDITION below cluster version 3.
+        Returns immediately; poll GetCheck for the results. If the same check is already running on
+        this node, returns that one.
         """
 
     @_abc_1.abstractmethod
@@ -628,8 +616,8 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.StartBackupResponse, _abc.Awaitable[_admin_pb2.StartBackupResponse]]:
         """Starts a cluster backup to `kvstore.backup.url` in the background; poll ListBackups on any node
-        for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless all
-        running nodes can use the same target, during a restore, and below cluster version 3.
+        for the result. If a backup is already running, returns that one. FAILED_PRECONDITION unless
+        all running nodes can use the same target, and during a restore.
         """
 
     @_abc_1.abstractmethod
@@ -759,7 +747,7 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
 
         SetRole, DeleteRole, SetUser and DeleteUser accept a precondition as a header: `if-match` with
         the entry's `changed.at_ms` in quotes, or `if-none-match: *` if the entry must not exist. They
-        fail with reason VERSION_MISMATCH if it does not hold. Release 0.3.0 ignores these headers.
+        fail with reason VERSION_MISMATCH if it does not hold.
         """
 
     @_abc_1.abstractmethod
@@ -817,7 +805,7 @@ class AdminServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_AdminServiceServicer_to_server(servicer: AdminServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class MaintenanceServiceStub:
-    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
+    """Reports node health, and handles maintenance and emergencies."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -831,14 +819,13 @@ class MaintenanceServiceStub:
     """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
     replaced automatically while it is down. Returns once the decision is committed. Idempotent.
     FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
-    is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
+    is already cordoned, and if no other node could lead one of its groups.
     """
     UncordonNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UncordonNodeRequest, _admin_pb2.UncordonNodeResponse]
     """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
     CancelSplit: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelSplitRequest, _admin_pb2.CancelSplitResponse]
     """Cancels a resharding before its switch, and erases its copies. The shard count then changes
-    only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
-    version 4.
+    only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete.
     """
     RevokeLeases: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RevokeLeasesRequest, _admin_pb2.RevokeLeasesResponse]
     """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
@@ -847,17 +834,15 @@ class MaintenanceServiceStub:
     GetContinuousBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetContinuousBackupRequest, _admin_pb2.GetContinuousBackupResponse]
     """Returns the settings of continuous backup, and the periods that can be restored."""
     SetContinuousBackup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetContinuousBackupRequest, _admin_pb2.SetContinuousBackupResponse]
-    """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
-    schedule, a usable target or a change log, and below cluster version 4.
+    """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a
+    backup schedule, a usable target or a change log.
     """
     ListEvents: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListEventsRequest, _admin_pb2.ListEventsResponse]
     """Returns the most recent events of the cluster, newest first."""
     RecordRestore: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RecordRestoreRequest, _admin_pb2.RecordRestoreResponse]
     """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
     PostponeSplit: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PostponeSplitRequest, _admin_pb2.PostponeSplitResponse]
-    """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
-    cluster version 4.
-    """
+    """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running."""
     PredictSplit: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PredictSplitRequest, _admin_pb2.PredictSplitResponse]
     """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
     Changes nothing, and succeeds even if a node lacks that space.
@@ -883,7 +868,7 @@ class MaintenanceServiceStub:
 
 @_typing.type_check_only
 class MaintenanceServiceAsyncStub(MaintenanceServiceStub):
-    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
+    """Reports node health, and handles maintenance and emergencies."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetClusterHealth: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetClusterHealthRequest, _admin_pb2.GetClusterHealthResponse]  # type: ignore[assignment]
@@ -894,14 +879,13 @@ class MaintenanceServiceAsyncStub(MaintenanceServiceStub):
     """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
     replaced automatically while it is down. Returns once the decision is committed. Idempotent.
     FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
-    is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
+    is already cordoned, and if no other node could lead one of its groups.
     """
     UncordonNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.UncordonNodeRequest, _admin_pb2.UncordonNodeResponse]  # type: ignore[assignment]
     """Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent."""
     CancelSplit: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelSplitRequest, _admin_pb2.CancelSplitResponse]  # type: ignore[assignment]
     """Cancels a resharding before its switch, and erases its copies. The shard count then changes
-    only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
-    version 4.
+    only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete.
     """
     RevokeLeases: _aio.UnaryUnaryMultiCallable[_admin_pb2.RevokeLeasesRequest, _admin_pb2.RevokeLeasesResponse]  # type: ignore[assignment]
     """Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
@@ -910,17 +894,15 @@ class MaintenanceServiceAsyncStub(MaintenanceServiceStub):
     GetContinuousBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetContinuousBackupRequest, _admin_pb2.GetContinuousBackupResponse]  # type: ignore[assignment]
     """Returns the settings of continuous backup, and the periods that can be restored."""
     SetContinuousBackup: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetContinuousBackupRequest, _admin_pb2.SetContinuousBackupResponse]  # type: ignore[assignment]
-    """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
-    schedule, a usable target or a change log, and below cluster version 4.
+    """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a
+    backup schedule, a usable target or a change log.
     """
     ListEvents: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListEventsRequest, _admin_pb2.ListEventsResponse]  # type: ignore[assignment]
     """Returns the most recent events of the cluster, newest first."""
     RecordRestore: _aio.UnaryUnaryMultiCallable[_admin_pb2.RecordRestoreRequest, _admin_pb2.RecordRestoreResponse]  # type: ignore[assignment]
     """Records the end of a restore into a live cluster, which otherwise looks like ordinary writes."""
     PostponeSplit: _aio.UnaryUnaryMultiCallable[_admin_pb2.PostponeSplitRequest, _admin_pb2.PostponeSplitResponse]  # type: ignore[assignment]
-    """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
-    cluster version 4.
-    """
+    """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running."""
     PredictSplit: _aio.UnaryUnaryMultiCallable[_admin_pb2.PredictSplitRequest, _admin_pb2.PredictSplitResponse]  # type: ignore[assignment]
     """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
     Changes nothing, and succeeds even if a node lacks that space.
@@ -945,7 +927,7 @@ class MaintenanceServiceAsyncStub(MaintenanceServiceStub):
     """
 
 class MaintenanceServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Reports node health, and handles maintenance and emergencies. Release 0.3.0 lacks this service."""
+    """Reports node health, and handles maintenance and emergencies."""
 
     @_abc_1.abstractmethod
     def GetClusterHealth(
@@ -966,7 +948,7 @@ class MaintenanceServiceServicer(metaclass=_abc_1.ABCMeta):
         """Puts a node into maintenance mode: it gives up its leaderships, keeps its replicas, and is not
         replaced automatically while it is down. Returns once the decision is committed. Idempotent.
         FAILED_PRECONDITION if stopping the node would leave a group without a quorum, even if the node
-        is already cordoned; if no other node could lead one of its groups; and below cluster version 4.
+        is already cordoned, and if no other node could lead one of its groups.
         """
 
     @_abc_1.abstractmethod
@@ -984,8 +966,7 @@ class MaintenanceServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CancelSplitResponse, _abc.Awaitable[_admin_pb2.CancelSplitResponse]]:
         """Cancels a resharding before its switch, and erases its copies. The shard count then changes
-        only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
-        version 4.
+        only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete.
         """
 
     @_abc_1.abstractmethod
@@ -1012,8 +993,8 @@ class MaintenanceServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.SetContinuousBackupRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.SetContinuousBackupResponse, _abc.Awaitable[_admin_pb2.SetContinuousBackupResponse]]:
-        """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a backup
-        schedule, a usable target or a change log, and below cluster version 4.
+        """Enables, changes or disables continuous backup. Idempotent. FAILED_PRECONDITION without a
+        backup schedule, a usable target or a change log.
         """
 
     @_abc_1.abstractmethod
@@ -1038,9 +1019,7 @@ class MaintenanceServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.PostponeSplitRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.PostponeSplitResponse, _abc.Awaitable[_admin_pb2.PostponeSplitResponse]]:
-        """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
-        cluster version 4.
-        """
+        """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running."""
 
     @_abc_1.abstractmethod
     def PredictSplit(
@@ -1103,7 +1082,7 @@ class MaintenanceServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_MaintenanceServiceServicer_to_server(servicer: MaintenanceServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class EtcdAdminServiceStub:
-    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
+    """Manages what only a cluster in etcd mode has."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -1111,8 +1090,7 @@ class EtcdAdminServiceStub:
     def __new__(cls, channel: _aio.Channel) -> EtcdAdminServiceAsyncStub: ...
     SetPassword: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetPasswordRequest, _admin_pb2.SetPasswordResponse]
     """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
-    of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
-    version 5.
+    of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode.
     """
     DeletePassword: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeletePasswordRequest, _admin_pb2.DeletePasswordResponse]
     """Removes a user's password, and revokes the tokens that were issued for it."""
@@ -1124,18 +1102,17 @@ class EtcdAdminServiceStub:
     """
     GetKeyHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetKeyHistoryRequest, _admin_pb2.GetKeyHistoryResponse]
     """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
-    for the key, etcd mode and cluster version 5.
+    for the key, and etcd mode.
     """
 
 @_typing.type_check_only
 class EtcdAdminServiceAsyncStub(EtcdAdminServiceStub):
-    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
+    """Manages what only a cluster in etcd mode has."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     SetPassword: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetPasswordRequest, _admin_pb2.SetPasswordResponse]  # type: ignore[assignment]
     """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
-    of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
-    version 5.
+    of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode.
     """
     DeletePassword: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeletePasswordRequest, _admin_pb2.DeletePasswordResponse]  # type: ignore[assignment]
     """Removes a user's password, and revokes the tokens that were issued for it."""
@@ -1147,11 +1124,11 @@ class EtcdAdminServiceAsyncStub(EtcdAdminServiceStub):
     """
     GetKeyHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetKeyHistoryRequest, _admin_pb2.GetKeyHistoryResponse]  # type: ignore[assignment]
     """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
-    for the key, etcd mode and cluster version 5.
+    for the key, and etcd mode.
     """
 
 class EtcdAdminServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
+    """Manages what only a cluster in etcd mode has."""
 
     @_abc_1.abstractmethod
     def SetPassword(
@@ -1160,8 +1137,7 @@ class EtcdAdminServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.SetPasswordResponse, _abc.Awaitable[_admin_pb2.SetPasswordResponse]]:
         """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
-        of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
-        version 5.
+        of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode.
         """
 
     @_abc_1.abstractmethod
@@ -1197,15 +1173,14 @@ class EtcdAdminServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.GetKeyHistoryResponse, _abc.Awaitable[_admin_pb2.GetKeyHistoryResponse]]:
         """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
-        for the key, etcd mode and cluster version 5.
+        for the key, and etcd mode.
         """
 
 def add_EtcdAdminServiceServicer_to_server(servicer: EtcdAdminServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class SecurityServiceStub:
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-    certificate.
+    rest. `kvstore cert show` and the audit log print the id of a certificate.
     """
 
     @_typing.overload
@@ -1214,14 +1189,14 @@ class SecurityServiceStub:
     def __new__(cls, channel: _aio.Channel) -> SecurityServiceAsyncStub: ...
     RevokeCertificate: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RevokeCertificateRequest, _admin_pb2.RevokeCertificateResponse]
     """Revokes one client certificate. All nodes then reject it, also on open streams and together
-    with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
-    certificates that have not expired are already revoked.
+    with a token or password. Idempotent. FAILED_PRECONDITION if 1,000 certificates that have not
+    expired are already revoked.
     """
     ReinstateCertificate: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ReinstateCertificateRequest, _admin_pb2.ReinstateCertificateResponse]
     """Undoes the revocation of one certificate."""
     AllowCertificates: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AllowCertificatesRequest, _admin_pb2.AllowCertificatesResponse]
     """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
-    revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+    revoked. Idempotent. An exemption ends with the next cutoff.
     """
     ListCertificateRules: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListCertificateRulesRequest, _admin_pb2.ListCertificateRulesResponse]
     """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
@@ -1233,21 +1208,20 @@ class SecurityServiceStub:
 @_typing.type_check_only
 class SecurityServiceAsyncStub(SecurityServiceStub):
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-    certificate.
+    rest. `kvstore cert show` and the audit log print the id of a certificate.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     RevokeCertificate: _aio.UnaryUnaryMultiCallable[_admin_pb2.RevokeCertificateRequest, _admin_pb2.RevokeCertificateResponse]  # type: ignore[assignment]
     """Revokes one client certificate. All nodes then reject it, also on open streams and together
-    with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
-    certificates that have not expired are already revoked.
+    with a token or password. Idempotent. FAILED_PRECONDITION if 1,000 certificates that have not
+    expired are already revoked.
     """
     ReinstateCertificate: _aio.UnaryUnaryMultiCallable[_admin_pb2.ReinstateCertificateRequest, _admin_pb2.ReinstateCertificateResponse]  # type: ignore[assignment]
     """Undoes the revocation of one certificate."""
     AllowCertificates: _aio.UnaryUnaryMultiCallable[_admin_pb2.AllowCertificatesRequest, _admin_pb2.AllowCertificatesResponse]  # type: ignore[assignment]
     """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
-    revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+    revoked. Idempotent. An exemption ends with the next cutoff.
     """
     ListCertificateRules: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListCertificateRulesRequest, _admin_pb2.ListCertificateRulesResponse]  # type: ignore[assignment]
     """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
@@ -1258,8 +1232,7 @@ class SecurityServiceAsyncStub(SecurityServiceStub):
 
 class SecurityServiceServicer(metaclass=_abc_1.ABCMeta):
     """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
-    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
-    certificate.
+    rest. `kvstore cert show` and the audit log print the id of a certificate.
     """
 
     @_abc_1.abstractmethod
@@ -1269,8 +1242,8 @@ class SecurityServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.RevokeCertificateResponse, _abc.Awaitable[_admin_pb2.RevokeCertificateResponse]]:
         """Revokes one client certificate. All nodes then reject it, also on open streams and together
-        with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
-        certificates that have not expired are already revoked.
+        with a token or password. Idempotent. FAILED_PRECONDITION if 1,000 certificates that have not
+        expired are already revoked.
         """
 
     @_abc_1.abstractmethod
@@ -1288,7 +1261,7 @@ class SecurityServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.AllowCertificatesResponse, _abc.Awaitable[_admin_pb2.AllowCertificatesResponse]]:
         """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
-        revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+        revoked. Idempotent. An exemption ends with the next cutoff.
         """
 
     @_abc_1.abstractmethod
@@ -1312,7 +1285,7 @@ class SecurityServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_SecurityServiceServicer_to_server(servicer: SecurityServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class HistoryBackupServiceStub:
-    """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
+    """Restores the history of keys from a backup."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -1320,27 +1293,25 @@ class HistoryBackupServiceStub:
     def __new__(cls, channel: _aio.Channel) -> HistoryBackupServiceAsyncStub: ...
     LoadHistoryPolicies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryPoliciesRequest, _admin_pb2.LoadHistoryPoliciesResponse]
     """Creates the history policies of a backup, after BeginRestore and before the first batch. They
-    replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
-    cluster version 6.
+    replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode.
     """
     LoadHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryRequest, _admin_pb2.LoadHistoryResponse]
     """Like LoadRows, for the history of keys that those policies cover."""
 
 @_typing.type_check_only
 class HistoryBackupServiceAsyncStub(HistoryBackupServiceStub):
-    """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
+    """Restores the history of keys from a backup."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     LoadHistoryPolicies: _aio.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryPoliciesRequest, _admin_pb2.LoadHistoryPoliciesResponse]  # type: ignore[assignment]
     """Creates the history policies of a backup, after BeginRestore and before the first batch. They
-    replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
-    cluster version 6.
+    replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode.
     """
     LoadHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.LoadHistoryRequest, _admin_pb2.LoadHistoryResponse]  # type: ignore[assignment]
     """Like LoadRows, for the history of keys that those policies cover."""
 
 class HistoryBackupServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
+    """Restores the history of keys from a backup."""
 
     @_abc_1.abstractmethod
     def LoadHistoryPolicies(
@@ -1349,8 +1320,7 @@ class HistoryBackupServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.LoadHistoryPoliciesResponse, _abc.Awaitable[_admin_pb2.LoadHistoryPoliciesResponse]]:
         """Creates the history policies of a backup, after BeginRestore and before the first batch. They
-        replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
-        cluster version 6.
+        replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode.
         """
 
     @_abc_1.abstractmethod
