@@ -305,6 +305,9 @@ impl CommandBatch<'_> {
         let &Write { ref key, version, expires_at, lease, ref value, .. } = write;
         // Only a touch has a version from before the prepare step.
         let is_touch = version.0 < txn.vote;
+        debug_assert!(value.is_some() || !is_touch, "a delete has a new version");
+        debug_assert!(version <= self.head.last_version, "an intent has reserved its version");
+        debug_assert!(txn.keys.binary_search(key).is_ok(), "a transaction writes only locked keys");
 
         if let Some(change) = IntentChange::of(write, txn, time)
             && !injected_bugs::is(Bug::UnrecordedIntent)
@@ -406,6 +409,10 @@ impl CommandBatch<'_> {
             let outcome = outcome.clone().without_found();
             let decision =
                 Decision { since: self.now, not_after: commit.not_after, votes, outcome, time };
+            debug_assert!(
+                decision.since <= decision.not_after || injected_bugs::is(Bug::LateCommit),
+                "a transaction commits only while its participants hold their locks"
+            );
             self.put_row(decision_key(commit.id), decision.encode(), None);
             self.head.unfinished.decided += 1;
         }

@@ -26,6 +26,7 @@ use crate::cluster::{
     Capability, KeyGroups, Placement, ShardGroups, ShardLayout, VersionGate as _, list,
 };
 use crate::types::GENERATION_STRIDE;
+use crate::types::ShardId;
 
 /// The last generation whose group ids are all below the meta group's id.
 const GENERATION_MAX: u32 = u32::MAX / GENERATION_STRIDE - 1;
@@ -225,6 +226,7 @@ impl ClusterState {
         }
 
         let number = self.claim_split()?;
+        assert!(number > newest, "an attempt fences off every number that a source has seen");
         if self.has_capability(Capability::Resharding) {
             let coordinator = coordinator.clone();
             self.resharding.attempt = Some(CopyAttempt { number, coordinator });
@@ -247,6 +249,7 @@ impl ClusterState {
     pub fn fence_switch(&mut self, number: u64) -> Result<u64, TransitionError> {
         self.check_resharding_runs()?;
         self.raise_counter(number + 1);
+        assert!(self.switch_number() > number, "a fenced number can no longer switch");
         Ok(self.switch_number())
     }
 
@@ -311,6 +314,7 @@ impl ClusterState {
             return refuse(format!("split attempt {attempt} is not the current attempt"));
         }
 
+        let targets = self.next_groups();
         self.resharding.previous = Some(self.current_groups()).filter(|it| !it.is_initial());
         self.resharding.switches = SwitchHistory::default();
 
@@ -332,6 +336,10 @@ impl ClusterState {
         self.forget_retired_checks();
         self.replace_split_postponement(0);
         self.update_format();
+
+        assert_eq!(Some(self.current_groups()), targets, "the targets serve after the switch");
+        assert!(!self.is_splitting(), "a switch ends the resharding");
+        assert!(self.switch_number() >= attempt, "the fencing counter survives the switch");
         Ok(())
     }
 
@@ -388,6 +396,8 @@ impl ClusterState {
 
         let placement = self.first_placement(layout.shards);
         let shards = self.create_replicas(&placement);
+        assert_eq!(shards.len(), layout.shards as usize, "each target has replicas");
+        assert!(generation > self.resharding.generation, "a generation is never reused");
         self.resharding.last_generation = generation;
         self.resharding.next = Some(NextLayout {
             generation,

@@ -146,6 +146,8 @@ impl Shared {
         needed: Position,
         position: Position,
     ) -> io::Result<()> {
+        assert!(needed.as_u64() <= position.as_u64() + 1, "later records are never released");
+
         let owner = group.owner();
         let shared = Arc::downgrade(self);
         let release = move |outcome: wal::Result<()>| {
@@ -372,6 +374,10 @@ impl GroupLog {
             Ok(())
         });
 
+        if let (Ok(()), Some(last)) = (&outcome, entries.last()) {
+            assert_eq!(state.last_log_id(), Some(last.log_id), "the log ends with the last append");
+        }
+
         // After an error, the cache must still cover the records that were written.
         if cached {
             entries.into_iter().take(taken).for_each(|entry| state.tail.push(entry));
@@ -420,6 +426,7 @@ impl GroupLog {
             let position = self.shared.append(&self.group, &mut state, TRUNCATE, &body)?;
             state.index.truncate(from);
             state.tail.truncate(from);
+            assert_eq!(state.index.end(), from, "the log continues where it was truncated");
             self.shared.count_tail(&self.group, &state);
             position
         };
@@ -443,6 +450,7 @@ impl GroupLog {
 
             state.index.purge(first);
             state.tail.purge(first);
+            assert_eq!(state.index.first(), first, "the log starts after the purged entry");
             self.shared.count_tail(&self.group, &state);
             (state.needed().unwrap_or(position), position)
         };

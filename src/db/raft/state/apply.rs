@@ -122,6 +122,7 @@ impl StagedBatch {
     ) -> (Self, Outcomes) {
         let EntryEffect { batch, head, outcomes, limit, rewrites, tenants } = effect;
         let commands = outcomes.len() as u64;
+        debug_assert!(checks.len() <= outcomes.len(), "each consistency check is a command");
         let staged = Self { batch, large: None, head, tenants, commands, checks, rewrites, rules };
         (staged, Outcomes(outcomes, limit))
     }
@@ -402,6 +403,10 @@ impl ReplicaState {
         assert!(
             applied.is_none_or(|applied| last.index == applied.index + 1),
             "entries are applied without gaps, but {last} follows {applied:?}"
+        );
+        debug_assert!(
+            applied.is_none_or(|applied| applied.leader_id.term <= last.leader_id.term),
+            "the terms of committed entries never decrease, but {last} follows {applied:?}"
         );
         assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
         drop(progress);
