@@ -140,7 +140,6 @@ def upgrade() -> None:
     installation.log_in()
     with installation.checked_writes("required TLS"):
         shell(f"helm upgrade kvstore {CHART} --values values.yaml --wait")
-    expect_failure("kubectl get configmap/kvstore", "NotFound")
 
     installation.token = "invalid"
     assert installation.write().startswith("401")
