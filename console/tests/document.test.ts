@@ -223,23 +223,6 @@ test("an edit keeps the lease or TTL unless the user changes it", async () => {
   });
 });
 
-test("an edit keeps the TTL at cluster version 2", async (context) => {
-  const old = await startCluster({ settings: { "kvstore.cluster.version-max": 2 } });
-  context.after(() => old.stop());
-  assert.ok((await (await old.fetch("/api/v1/ring")).json()).clusterVersion < 3);
-  await old.kv.put("brief", 1, { ttl: 3_600 });
-  await cluster.visit(
-    old.url + urlOf("brief"),
-    async (page) => {
-      await edit(page, "2");
-      await save(page);
-      const { text, ttl = 0 } = (await old.kv.get("brief")) ?? {};
-      assert.ok(text === "2" && ttl > 3_000 && ttl <= 3_600, `${text}, ${ttl}`);
-    },
-    { token: "" },
-  );
-});
-
 test("retrying a save with an unknown outcome applies it once", () =>
   open("unknown", "1", async (page) => {
     await edit(page, "2");

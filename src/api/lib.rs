@@ -143,8 +143,6 @@ struct Inner {
     audit: Arc<Audit>,
     cluster: Arc<dyn ClusterAdmin>,
     serving: AtomicBool,
-    /// Set once the cluster version is known to allow pipelining. It is never lowered.
-    offers_pipelining: AtomicBool,
     traffic: Arc<TrafficGate>,
     stopping: CancellationToken,
     /// Limits concurrent Watch and Poll calls.
@@ -180,7 +178,6 @@ impl Api {
             audit,
             cluster,
             serving,
-            offers_pipelining: AtomicBool::new(false),
             traffic: TrafficGate::new(&stopping),
             stopping,
             watchers,

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::cluster::NodeName;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use kvstore_db::node::{Admission, Node, PAUSE_MAX, pause_writes};
@@ -629,11 +629,6 @@ impl Agent {
         shard: u32,
         file: String,
     ) -> Result<FileVerdict> {
-        let local = self.node()?;
-        if node != local.name() && !local.has_capability(Capability::BackupChecks) {
-            let message = "verifying a file on another node needs cluster version 3; run `kvstore cluster upgrade`";
-            return Err(Error::new(Reason::FailedPrecondition, message));
-        }
         self.ask_for(node, BackupRequest::Verify { run, shard, file }).await
     }
 

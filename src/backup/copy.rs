@@ -53,7 +53,7 @@ use std::sync::Arc;
 
 use kvstore_config::Engine;
 use kvstore_core::access::Document;
-use kvstore_core::cluster::{Capability, KeyGroups, ShardGroups};
+use kvstore_core::cluster::{KeyGroups, ShardGroups};
 use kvstore_core::error::{Error, Kind, Reason, Result};
 use kvstore_db::node::stored_layout::ReplicaProgress;
 use kvstore_db::node::{Node, RESTORE};
@@ -386,8 +386,8 @@ fn write(source: &CopySource<'_>, path: &Path) -> Result<CopySummary> {
         generation: groups.map(ShardGroups::generation).filter(|generation| *generation > 0),
         has_leases,
         has_indexes: index_version.is_some(),
-        index_version: index_version.filter(|version| *version > Capability::Indexes.since()),
-        index_catalog_version: index_version.filter(|it| *it >= Capability::KeyPatterns.since()),
+        index_version: index_version.filter(|version| *version > 4),
+        index_catalog_version: index_version.filter(|it| *it >= 6),
         has_key_history,
         has_history_times,
         has_quotas,
@@ -431,10 +431,9 @@ fn source_error(path: &Path, node: &str, error: engine::Error) -> Error {
 /// Returns the cluster version that the shard's indexes need, or `None` if it has no index.
 fn version_of_indexes(engine: &dyn engine::Reader) -> Result<Option<u32>> {
     let catalog = ShardCatalog::read(engine)?.unwrap_or_default();
-    let needed =
-        if catalog.needs_version_5() { Capability::FieldExpressions } else { Capability::Indexes };
+    let of_rows = if catalog.needs_version_5() { 5 } else { 4 };
     let definitions = catalog.definitions().indexes.into_values();
-    Ok(definitions.map(|it| it.capability().since().max(needed.since())).max())
+    Ok(definitions.map(|it| it.format_version().max(of_rows)).max())
 }
 
 /// Lists the files under `directory/prefix` with their checksums, and syncs the directories.

@@ -22,12 +22,9 @@ use super::load_etcd::check_etcd_document;
 use super::prepared::VerifiedBackup;
 use super::restore::{joined, read};
 
-/// Returns the mode of a cluster. A node of an earlier release belongs to an ordinary cluster.
+/// Returns the mode of a cluster.
 pub async fn etcd_mode_of(client: &Client) -> Result<GetEtcdModeResponse, Failure> {
-    match client.get_etcd_mode(GetEtcdModeRequest::default()).await {
-        Err(failure) if failure.is_unimplemented() => Ok(GetEtcdModeResponse::default()),
-        response => response,
-    }
+    client.get_etcd_mode(GetEtcdModeRequest::default()).await
 }
 
 /// True if the checkpoints are those of a cluster in etcd mode. The manifest is no proof of the

@@ -74,12 +74,8 @@ pub(super) async fn recreate(
     for definition in blocking(|| definitions(prepared, progress))? {
         match client.create_index(create_request(&definition)).await {
             Ok(_) => restored.created += 1,
-            // The cluster is too old, has too many indexes, or has another index with this name.
-            // Release 0.4.0 rejects a field expression as an invalid pointer.
-            Err(failure)
-                if failure.reason == Reason::FailedPrecondition.as_str()
-                    || failure.reason == Reason::InvalidRequest.as_str() =>
-            {
+            // The cluster has too many indexes, or another index with this name.
+            Err(failure) if failure.reason == Reason::FailedPrecondition.as_str() => {
                 restored.left_out += 1;
                 progress.warn(&format!(
                     "not restored: index {} ({}); the restore continues without it, and you can create it later with `{}`",

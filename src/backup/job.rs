@@ -69,7 +69,7 @@ impl Agent {
     }
 
     /// Starts a manual backup on this node, or returns the running backup. Calls `authorize` just
-    /// before the change, because the checks can take seconds. Needs `Capability::BackupJobs`.
+    /// before the change, because the checks can take seconds.
     pub async fn start_job(
         &self,
         authorize: impl FnOnce() -> Result<()>,
@@ -137,7 +137,7 @@ impl Agent {
 fn last_failure(state: &ClusterState) -> Option<BackupFailure> {
     let jobs = state.backup_jobs();
     if jobs.ended == 0 {
-        // Below cluster version 3, only the schedule records failures.
+        // Cluster versions below 3 recorded failures only in the schedule.
         let message = state.backups.as_ref()?.trouble.clone()?;
         return Some(BackupFailure { message, scheduled: true, ..BackupFailure::default() });
     }

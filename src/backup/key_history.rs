@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kvstore_core::cluster::{Capability, HistoryCatalog, HistoryPolicy, KeyPattern, KeyScope};
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy, KeyPattern, KeyScope};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_db::raft::blocking::blocking;
 use kvstore_db::shard::export::UnfinishedVersions;
@@ -23,7 +23,7 @@ use kvstore_storage::util::time::Timestamp;
 use super::in_doubt::Decisions;
 use super::manifest::ManifestShard;
 use super::prepared::VerifiedBackup;
-use super::{BackupError, Progress, etcd_mode_of, leases};
+use super::{BackupError, Progress, etcd_mode_of};
 
 /// Returns the backup's newest catalog, because a change may have reached only some shards. Blocks on
 /// disk reads.
@@ -200,27 +200,9 @@ pub(super) async fn check_target(
         return Ok(catalog);
     }
 
-    let reject = |cause: &str| -> BackupError {
-        let message = format!(
-            "the backup has the history of keys, {cause}, or restore only the current values with --all"
-        );
-        Error::new(Reason::FailedPrecondition, message).into()
-    };
     if etcd_mode_of(client).await?.enabled {
-        return Err(reject("which a cluster in etcd mode cannot store; use an ordinary cluster"));
-    }
-
-    let version = leases::cluster_version(client).await?;
-    let capability = if catalog.needs_version_7() {
-        Capability::ConsistentHistory
-    } else {
-        Capability::KeyHistory
-    };
-    let needed = capability.since();
-    if version < needed {
-        return Err(reject(&format!(
-            "which needs cluster version {needed}, but this cluster has version {version}; run `kvstore cluster upgrade`"
-        )));
+        let message = "the backup has the history of keys, which a cluster in etcd mode cannot store; use an ordinary cluster, or restore only the current values with --all";
+        return Err(Error::new(Reason::FailedPrecondition, message).into());
     }
 
     for own in policies_of(client).await? {

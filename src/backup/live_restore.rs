@@ -327,9 +327,8 @@ impl LiveRestore {
         request.deleted = report.deleted;
         request.complete = is_complete;
 
-        // Earlier releases have no events, and only admins may record one.
+        // Only admins may record an event.
         if let Err(failure) = client.record_restore(request).await
-            && !failure.is_unimplemented()
             && failure.reason != Reason::NotAllowed.as_str()
         {
             self.progress.warn(&format!("the restore is missing from `kvstore events`: {failure}"));

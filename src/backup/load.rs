@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use kvstore_core::cluster::{Capability, ClusterState, KeyGroups, VersionGate as _, slice_of};
+use kvstore_core::cluster::{ClusterState, KeyGroups, slice_of};
 use kvstore_core::command::{CopiedRow, Split, TtlSeconds, lease_hash};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::{Key, LeaseId, Value, Version};
@@ -36,7 +36,6 @@ use kvstore_net::proto::admin::{LoadedLease, LoadedRequestId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::agent::{Agent, RestoreState};
-use super::leases::check_version;
 use super::load_etcd::check_etcd_document;
 use super::rpc::BackupRequest;
 
@@ -312,9 +311,6 @@ impl Agent {
         leases: Vec<LoadedLease>,
     ) -> Result<()> {
         let slices = u32::try_from(self.serving()?.len()).expect("a cluster has few shards");
-        if !leases.is_empty() || documents.iter().any(|(_, lease)| lease.is_some()) {
-            check_version(self.node()?.meta().state().map_or(0, |state| state.version))?;
-        }
 
         let is_etcd = self.node()?.is_etcd_mode();
         if is_etcd {
@@ -366,12 +362,6 @@ impl Agent {
         };
         let rows: Vec<_> = ids.into_iter().map(row).collect::<Result<_>>()?;
 
-        if rows.iter().any(request_rows::is_merged)
-            && !self.node()?.has_capability(Capability::Resharding)
-        {
-            let message = "the request ids of merged shards need cluster version 5; run `kvstore cluster upgrade`, and repeat the restore";
-            return Err(Error::new(Reason::FailedPrecondition, message));
-        }
         self.load_part(run, slice, number, rows).await
     }
 
@@ -382,9 +372,6 @@ impl Agent {
 
     /// True unless the cluster is known to have neither leases nor leased keys.
     pub async fn may_have_leases(&self) -> bool {
-        if self.node().is_ok_and(|node| !node.has_capability(Capability::Leases)) {
-            return false;
-        }
         let Ok(shards) = self.serving() else { return true };
         let states = timeout(STATE_CHECK_TIMEOUT, self.restore_states(&shards)).await;
         !matches!(states, Ok(Ok(states)) if states.iter().all(|state| !state.has_leases))

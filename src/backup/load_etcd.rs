@@ -6,7 +6,6 @@
 //! they know. It also replays the source's history (`state_machine/etcd/replay.rs`).
 
 use bytes::Bytes;
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::command::etcd::{Record, RecordMeta, Revision, etcd_key, is_etcd_key};
 use kvstore_core::command::{CopiedRow, Split};
 use kvstore_core::error::{Error, Reason, Result};
@@ -31,7 +30,6 @@ pub struct EtcdTarget {
     /// True if the cluster has neither keys nor leases.
     pub is_empty: bool,
     pub is_restoring: bool,
-    pub can_replay: bool,
 }
 
 /// The result of reading all documents of a shard.
@@ -222,11 +220,6 @@ impl Agent {
         retained_bytes: u64,
     ) -> Result<Option<(Revision, Revision)>> {
         self.etcd_shard()?;
-        if !self.node()?.has_capability(Capability::HistoryReplay) {
-            let message =
-                "a migration with history needs cluster version 5; run `kvstore cluster upgrade`";
-            return Err(Error::new(Reason::FailedPrecondition, message));
-        }
         for write in writes {
             let (ReplayedWrite::Put(Record { key, .. }) | ReplayedWrite::Delete(key, _)) = write;
             check_etcd_document(key, None)?;
@@ -247,7 +240,6 @@ impl Agent {
             revision: state.revision,
             is_empty: state.is_empty,
             is_restoring: state.parts.is_some(),
-            can_replay: self.node()?.has_capability(Capability::HistoryReplay),
         }))
     }
 

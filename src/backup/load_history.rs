@@ -4,8 +4,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use kvstore_core::cluster::history_time::TimeRecords;
 use kvstore_core::cluster::{
-    Capability, ClusterState, HistoryCatalog, HistoryLimits, KeyPattern, KeyScope, TransitionError,
-    VersionGate as _,
+    ClusterState, HistoryCatalog, HistoryLimits, KeyPattern, KeyScope, TransitionError,
 };
 use kvstore_core::command::{Command, CopiedRow, KeyHistoryCommand};
 use kvstore_core::error::{Error, Reason, Result};
@@ -97,13 +96,6 @@ impl Agent {
 
         let has_rows = states.iter().any(|it| it.parts != Some(0));
         let change = |state: &mut ClusterState| {
-            if !request.time_records.is_empty()
-                && !state.has_capability(Capability::ConsistentHistory)
-            {
-                return Err(TransitionError(
-                    "the history of the backup needs cluster version 7".to_owned(),
-                ));
-            }
             if !has_rows {
                 state.change_history_times(&|own| own.clone_from(&times));
                 policies

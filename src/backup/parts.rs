@@ -8,7 +8,7 @@
 //!
 //! Request ids are routed as in a resharding ([`RowRouter`]).
 
-use kvstore_core::cluster::{Capability, ShardLayout, slice_of};
+use kvstore_core::cluster::{ShardLayout, slice_of};
 use kvstore_core::command::etcd::RecordMeta;
 use kvstore_core::command::lease_hash;
 use kvstore_core::error::{Error, Reason, Result};
@@ -82,12 +82,11 @@ pub(super) fn scheme(prepared: &VerifiedBackup) -> Result<u32> {
     Ok(SCHEME + (u32::from(has_elements) << 16) + (u32::from(has_history) << 17))
 }
 
-/// Divides the backup into batches of rows for a cluster with this `layout` and cluster `version`,
-/// and calls `emit` with each batch. Returns the total number of documents in the batches.
+/// Divides the backup into batches of rows for a cluster with this `layout`, and calls `emit` with
+/// each batch. Returns the total number of documents in the batches.
 pub(super) fn partition(
     prepared: &VerifiedBackup,
     layout: ShardLayout,
-    version: u32,
     mut emit: impl FnMut(RestorePart) -> Result<()>,
 ) -> Result<u64> {
     let mut next = vec![0; layout.shards as usize];
@@ -123,9 +122,7 @@ pub(super) fn partition(
 
     // The base of a restore point has the ids of its own time.
     if prepared.overlay.is_none() {
-        request_ids(prepared, layout, version, |slice, ids| {
-            emit(slice, PartRows::RequestIds(ids))
-        })?;
+        request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
     }
     Ok(keys)
 }
@@ -191,7 +188,6 @@ pub fn loaded_etcd_row(key: String, value: Value, meta: &RecordMeta) -> LoadedEt
 fn request_ids(
     prepared: &VerifiedBackup,
     layout: ShardLayout,
-    version: u32,
     emit: impl FnMut(u32, Vec<LoadedRequestId>) -> Result<()>,
 ) -> Result<()> {
     let mut batcher = Batcher::new(layout.shards, emit);
@@ -200,10 +196,7 @@ fn request_ids(
 
     let shards = prepared.contents.shards.iter().zip(&prepared.shards);
     for (position, (shard, rows)) in (0..).zip(shards) {
-        let mut router = RowRouter::new(position, source, layout);
-        if version < Capability::Resharding.since() {
-            router = router.below_version_5();
-        }
+        let router = RowRouter::new(position, source, layout);
 
         rows.read(request_rows::range(), |entry: EntryRef<'_>| {
             let expires_ms = entry.expires_at.map_or(u64::MAX, Timestamp::as_millis);

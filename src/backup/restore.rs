@@ -3,10 +3,6 @@
 //! One thread partitions the backup into parts (`parts`), and one sender per hash slice (target
 //! shard) uploads them in order. An interrupted restore skips the parts that the cluster already
 //! has.
-//!
-//! Nodes of an earlier release cannot load request ids, and only add a fixed gap to the versions.
-//! The restore detects such nodes, reports the lost ids, and itself computes the version floor, the
-//! lower bound for new key versions.
 
 use std::sync::Arc;
 
@@ -17,19 +13,18 @@ use kvstore_core::command::etcd::RecordMeta;
 use kvstore_core::error::{Error, Reason};
 use kvstore_core::types::{LeaseId, Value, Version};
 use kvstore_db::raft::blocking::blocking;
-use kvstore_db::raft::state::version_floor;
 use kvstore_db::state_machine::StoredRow;
 use kvstore_db::state_machine::locks::ResolvedIntent;
 use kvstore_db::state_machine::record::{StoredDocument, document_key};
 use kvstore_db::tasks::{BlockingTask, spawn_blocking};
 use kvstore_net::Client;
 use kvstore_net::proto::admin::{
-    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, ListNodesRequest,
-    LoadEtcdRowsRequest, LoadHistoryRequest, LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
+    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, LoadEtcdRowsRequest,
+    LoadHistoryRequest, LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
 };
 use kvstore_net::proto::v1::RangeRequest;
 use kvstore_storage::engine::{EntryRef, KeyRange};
-use kvstore_storage::util::time::{Clock as _, SystemClock, Timestamp};
+use kvstore_storage::util::time::Timestamp;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::aging::Aging;
@@ -172,7 +167,6 @@ pub async fn preview_all(
     let history_policies =
         key_history::check_target(client, &prepared, progress).await?.policies.len() as u64;
     etcd_mode::check_target(client, &prepared).await?;
-    leases::check_target(client, &prepared).await?;
     let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
     if !client.range(probe).await?.items.is_empty() {
         let message = "a full restore needs an empty cluster, but this cluster has keys; use --prefix or --all";
@@ -213,8 +207,7 @@ pub fn load_all(
     Box::pin(async move {
         let history = key_history::check_target(client, &prepared, &*progress).await?;
         etcd_mode::check_target(client, &prepared).await?;
-        leases::check_target(client, &prepared).await?;
-        let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
+        let begun = begin(client, &prepared, aging.is_counted).await?;
         let indexes = indexes::recreate(client, &prepared, &*progress).await?;
         let history_policies = key_history::recreate(client, begun.run, &history).await?;
         let quotas = quotas::recreate(client, &prepared, &*progress).await?;
@@ -223,7 +216,7 @@ pub fn load_all(
         progress.begin(prepared.contents.keys());
         let (senders, receivers): (Vec<_>, Vec<_>) =
             begun.slices.iter().map(|_| channel(WAITING_MAX)).unzip();
-        let queue = move || queue_parts(&prepared, &begun, target, aging, &senders, &*progress);
+        let queue = move || queue_parts(&prepared, &begun, aging, &senders, &*progress);
         let queued = joined(spawn_blocking(queue));
 
         let send = async |mut parts: Receiver<RestorePart>| {
@@ -263,38 +256,9 @@ pub fn load_all(
         let (sent, report) = futures::future::join(sent, queued).await;
         // Report a sender's error first, because a failed sender also makes the reader fail.
         sent?;
-        let last_version = target.last_version(last_version);
         let report = RestoreReport { indexes, history_policies, quotas, ..report? };
         Ok((report, EndRestoreRequest { run, last_version, give_up: false }))
     })
-}
-
-/// Whether the node that receives a restore runs the current kvstore release or an earlier one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TargetRelease {
-    /// The node loads request ids and chooses the lower bound for new key versions.
-    Current { cluster_version: u32 },
-    /// The node neither loads request ids nor chooses the lower bound for new key versions.
-    Earlier,
-}
-
-impl TargetRelease {
-    /// Returns the version that determines the format of request ids; 0 if none are loaded.
-    const fn cluster_version(self) -> u32 {
-        match self {
-            Self::Current { cluster_version } => cluster_version,
-            Self::Earlier => 0,
-        }
-    }
-
-    /// Returns the `last_version` to send when ending a restore. `of_backup` is the newest key
-    /// version in the backup.
-    fn last_version(self, of_backup: u64) -> u64 {
-        match self {
-            Self::Current { .. } => of_backup,
-            Self::Earlier => version_floor(Version(of_backup), SystemClock.now()).0,
-        }
-    }
 }
 
 /// Starts or resumes the restore of a backup.
@@ -302,22 +266,11 @@ async fn begin(
     client: &Client,
     prepared: &VerifiedBackup,
     counts_age: bool,
-) -> Result<(BeginRestoreResponse, TargetRelease), BackupError> {
+) -> Result<BeginRestoreResponse, BackupError> {
     let scheme = blocking(|| scheme(prepared))?;
     // A restore that treats TTLs differently starts over.
     let fingerprint = prepared.checksum.wrapping_add(scheme) ^ u32::from(counts_age) << 31;
-    let begun = client
-        .begin_restore(BeginRestoreRequest { fingerprint, supports_key_groups: true })
-        .await?;
-    let probe = LoadRequestIdsRequest { run: begun.run, ..LoadRequestIdsRequest::default() };
-    match client.load_request_ids(probe).await {
-        Ok(_) => {
-            let cluster_version = client.list_nodes(ListNodesRequest {}).await?.version;
-            Ok((begun, TargetRelease::Current { cluster_version }))
-        }
-        Err(failure) if failure.is_unimplemented() => Ok((begun, TargetRelease::Earlier)),
-        Err(failure) => Err(failure.into()),
-    }
+    Ok(client.begin_restore(BeginRestoreRequest { fingerprint, supports_key_groups: true }).await?)
 }
 
 /// Queues the parts of the backup that the target shards have not loaded yet, and warns about
@@ -326,7 +279,6 @@ async fn begin(
 fn queue_parts(
     prepared: &VerifiedBackup,
     begun: &BeginRestoreResponse,
-    target: TargetRelease,
     aging: Aging,
     senders: &[Sender<RestorePart>],
     progress: &dyn Progress,
@@ -345,7 +297,7 @@ fn queue_parts(
 
     let (mut ids_skipped, mut ids_were_loaded) = (false, false);
     let mut report = RestoreReport::default();
-    partition(prepared, layout, target.cluster_version(), |mut part| {
+    partition(prepared, layout, |mut part| {
         let RestoredSlice { next, done } = begun.slices[part.slice as usize];
         // Age the rows after partitioning, because a resumed restore must find the same parts.
         match &mut part.rows {
@@ -369,7 +321,7 @@ fn queue_parts(
                 }
             }
             PartRows::History(_) => {}
-            PartRows::RequestIds(_) if done || target == TargetRelease::Earlier => {
+            PartRows::RequestIds(_) if done => {
                 ids_skipped = true;
                 return Ok(());
             }
@@ -391,17 +343,7 @@ fn queue_parts(
     // only after all data has been sent, so in that case the shards that are already serving have
     // their request ids too.
     if ids_skipped && !ids_were_loaded {
-        let cause = match target {
-            TargetRelease::Earlier => {
-                "the node runs an earlier release that cannot restore request ids"
-            }
-            TargetRelease::Current { .. } => {
-                "an earlier, interrupted restore had already made some shards available to clients"
-            }
-        };
-        progress.warn(&format!(
-            "request ids of the backup may be missing, because {cause}; a retried write from before the backup may be applied twice"
-        ));
+        progress.warn("request ids of the backup may be missing, because an earlier, interrupted restore had already made some shards available to clients; a retried write from before the backup may be applied twice");
     }
     if prepared.overlay.is_some() {
         progress.warn("restore points have no request ids, so a retried write from before the point may be applied twice");
@@ -415,8 +357,8 @@ fn queue_parts(
 ///
 /// FAILED_PRECONDITION if the cluster holds keys.
 pub async fn give_up(client: &Client, prepared: &VerifiedBackup) -> Result<(), BackupError> {
-    let (begun, target) = begin(client, prepared, false).await?;
-    let last_version = target.last_version(prepared.contents.last_version());
+    let begun = begin(client, prepared, false).await?;
+    let last_version = prepared.contents.last_version();
     client.end_restore(EndRestoreRequest { run: begun.run, last_version, give_up: true }).await?;
     Ok(())
 }

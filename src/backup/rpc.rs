@@ -43,16 +43,16 @@ pub(super) enum BackupRequest {
     Look { shard: u32 },
     /// Describes the node's replicas.
     Replicas,
-    /// Verifies an SSTable of a checkpoint. Needs `Capability::BackupChecks`.
+    /// Verifies an SSTable of a checkpoint.
     Verify { run: Uuid, shard: u32, file: String },
-    /// Runs one step of a check of `kvstore.backup.url`. Needs `Capability::BackupChecks`.
+    /// Runs one step of a check of `kvstore.backup.url`.
     Probe { id: Uuid, step: ProbeStep },
-    /// Returns the progress of the node's backup job. Needs `Capability::BackupJobs`.
+    /// Returns the progress of the node's backup job.
     Progress,
     /// Reads all documents of a shard, to verify a migration. Sent only in etcd mode.
     Census { shard: u32 },
     /// Writes a restore point now, and returns whether all earlier changes are restorable. The node
-    /// must lead the meta group. Release 0.4.0 rejects this request.
+    /// must lead the meta group.
     Point,
 }
 

@@ -6,7 +6,6 @@
 //! the job over if the node is unreachable or degraded. Two attempts may then overlap and create one
 //! extra backup, which is safe (`claim`).
 //!
-//! Below cluster version 3 there are no jobs, and the leader runs scheduled backups directly.
 //!
 //! Only a regular backup prunes, and only the backups that a schedule made. A backup that starts out of
 //! turn often follows a mistake, such as a range delete, whose only remedy is in the older backups.
@@ -18,8 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore_core::cluster::{
-    BackupJob, BackupPlan, Capability, ClusterState, CompletedBackup, ContinuousBackup,
-    VersionGate as _,
+    BackupJob, BackupPlan, ClusterState, CompletedBackup, ContinuousBackup,
 };
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_db::node::Node;
@@ -100,29 +98,22 @@ impl Scheduler {
             let is_due = node.meta().is_led_here()
                 && is_due(&state)
                 && failed.is_none_or(|failed| failed.elapsed() >= RETRY_AFTER);
-            let job = if state.has_capability(Capability::BackupJobs) {
-                let claim = scheduler.claim(&state, is_due, &mut unreachable);
-                match stopping.run_until_cancelled(claim).await {
-                    Some(Ok(Some(job))) => Some(job),
-                    Some(Err(error)) => {
-                        tracing::debug!(%error, "cannot claim the backup job");
-                        continue;
-                    }
-                    _ => continue,
+            let claim = scheduler.claim(&state, is_due, &mut unreachable);
+            let job = match stopping.run_until_cancelled(claim).await {
+                Some(Ok(Some(job))) => job,
+                Some(Err(error)) => {
+                    tracing::debug!(%error, "cannot claim the backup job");
+                    continue;
                 }
-            } else if is_due {
-                None
-            } else {
-                continue;
+                _ => continue,
             };
-            let job = job.as_ref();
-            if let Some(outcome) = scheduler.attempt(node, job, &stopping).await {
-                if is_scheduled(job) {
+            if let Some(outcome) = scheduler.attempt(node, &job, &stopping).await {
+                if job.scheduled {
                     failed = outcome.made.is_none().then(Instant::now);
                     prune_postponed =
                         outcome.is_prune_postponed.then(Instant::now).or(prune_postponed);
                 }
-                stopping.run_until_cancelled(record(node, job, outcome)).await;
+                stopping.run_until_cancelled(record(node, &job, outcome)).await;
             }
             scheduler.agent.progress().begin(0);
         }
@@ -171,22 +162,22 @@ impl Scheduler {
     async fn attempt(
         self: &Arc<Self>,
         node: &Arc<Node>,
-        job: Option<&BackupJob>,
+        job: &BackupJob,
         stopping: &CancellationToken,
     ) -> Option<AttemptOutcome> {
-        if let Some(error) = job.and_then(BackupJob::exhausted) {
+        if let Some(error) = job.exhausted() {
             return Some(AttemptOutcome::failed(error));
         }
 
         let (scheduler, node) = (Arc::clone(self), Arc::clone(node));
-        let (job, stopping) = (job.cloned(), stopping.clone());
+        let (job, stopping) = (job.clone(), stopping.clone());
         // Cancel within the thread, so that a shutdown waits until the thread has released the node.
         let work = move || async move {
             Ok(tokio::select! {
                 biased;
                 () = stopping.cancelled() => None,
-                () = superseded(&node, job.as_ref()) => None,
-                outcome = Box::pin(scheduler.create_and_prune(is_scheduled(job.as_ref()))) => {
+                () = superseded(&node, &job) => None,
+                outcome = Box::pin(scheduler.create_and_prune(job.scheduled)) => {
                     Some(outcome.unwrap_or_else(|error| AttemptOutcome::failed(error.to_string())))
                 }
             })
@@ -359,45 +350,32 @@ fn is_regular(plan: &BackupPlan, backups: &[BackupManifest], now_ms: u64) -> boo
     plan.made().is_some() && plan.is_due(now_ms) && has_same_interval
 }
 
-/// A backup without a job is a scheduled backup below cluster version 3.
-fn is_scheduled(job: Option<&BackupJob>) -> bool {
-    job.is_none_or(|job| job.scheduled)
-}
-
 const fn kind(scheduled: bool) -> &'static str {
     if scheduled { "scheduled" } else { "manual" }
 }
 
 /// Waits until another node has taken `job` over.
-async fn superseded(node: &Node, job: Option<&BackupJob>) {
-    while !node
-        .meta()
-        .state()
-        .zip(job)
-        .is_some_and(|(state, job)| state.backup_jobs().supersedes(job))
-    {
+async fn superseded(node: &Node, job: &BackupJob) {
+    while !node.meta().state().is_some_and(|state| state.backup_jobs().supersedes(job)) {
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Records the result of a backup in the cluster state. Retries for a job until there is a quorum,
+/// Records the result of a backup in the cluster state. Retries until there is a quorum,
 /// because the job would otherwise run again.
-async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
+async fn record(node: &Node, job: &BackupJob, outcome: AttemptOutcome) {
     let AttemptOutcome { made, error, .. } = outcome;
     if let Some(error) = &error {
-        tracing::error!("the {} backup failed: {error}", kind(is_scheduled(job)));
+        tracing::error!("the {} backup failed: {error}", kind(job.scheduled));
     }
     let now_ms = SystemClock.now().as_millis();
     let end = |state: &mut ClusterState| {
-        match job {
-            Some(job) => state.end_backup(job, made, error.as_deref(), now_ms),
-            None => state.note_backup(made, error.clone()),
-        }
+        state.end_backup(job, made, error.as_deref(), now_ms);
         Ok(())
     };
     let Err(failure) = node.meta().change(end).await else { return };
     tracing::warn!(error = %failure, "cannot record the backup result in the cluster state");
-    while job.is_some() && node.meta().change(end).await.is_err() {
+    while node.meta().change(end).await.is_err() {
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -25,15 +25,13 @@ pub struct SavedSettings {
     continuous: Option<(u32, u32)>,
 }
 
-/// Returns the settings and the error of continuous backup, which earlier releases do not have.
+/// Returns the settings and the error of continuous backup.
 pub async fn continuous_status(client: &Client) -> Result<GetContinuousBackupResponse, Failure> {
     let request = GetContinuousBackupRequest { settings_only: true, ..Default::default() };
 
     match client.get_continuous_backup(request).await {
         // Users who may only observe can read the schedule, but not this.
-        Err(failure)
-            if failure.is_unimplemented() || failure.reason == Reason::NotAllowed.as_str() =>
-        {
+        Err(failure) if failure.reason == Reason::NotAllowed.as_str() => {
             Ok(GetContinuousBackupResponse::default())
         }
         response => response,

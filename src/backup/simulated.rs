@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvstore_core::cluster::{
-    Capability, ClusterState, HistoryCatalog, IndexDefinition, KeyGroups, Quota, ShardLayout,
+    ClusterState, HistoryCatalog, IndexDefinition, KeyGroups, Quota, ShardLayout,
 };
 use kvstore_core::command::etcd::{Record, RecordMeta};
 use kvstore_core::error::{Reason, Result};
@@ -77,7 +77,7 @@ impl SimBackup {
         let quotas = quotas::catalog(prepared, &())?.quotas;
 
         let mut parts = Vec::new();
-        partition(prepared, target, Capability::Resharding.since(), |part| {
+        partition(prepared, target, |part| {
             parts.push(part);
             Ok(())
         })?;

@@ -7,9 +7,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kvstore_core::cluster::{
-    Capability, ClusterState, NodeName, RetentionPolicy, VersionGate as _,
-};
+use kvstore_core::cluster::{ClusterState, NodeName, RetentionPolicy};
 use kvstore_core::error::{Error, Reason, Result};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -97,21 +95,17 @@ impl Agent {
         })
     }
 
-    /// Checks that every healthy node can write scheduled backups to the same target. Below cluster
-    /// version 3, checks only this node.
+    /// Checks that every healthy node can write scheduled backups to the same target.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION with the first node that cannot, and the cause.
     pub async fn check_target(&self) -> Result<()> {
         let (local, id) = (self.node()?, Uuid::new_v4());
-        let mut nodes = vec![local.name().clone()];
-        if local.has_capability(Capability::BackupChecks) {
-            nodes = self.survey().await?.nodes().cloned().collect();
-            nodes.retain(|node| node == local.name() || !local.meta().route().avoids(node));
-        }
+        let mut nodes: Vec<_> = self.survey().await?.nodes().cloned().collect();
+        nodes.retain(|node| node == local.name() || !local.meta().route().avoids(node));
         for node in self.members().iter().filter(|node| !nodes.contains(node)) {
-            tracing::warn!(%node, "cannot check a node's backup target, because the node is down or degraded, or the cluster is not upgraded");
+            tracing::warn!(%node, "cannot check a node's backup target, because the node is down or degraded");
         }
         self.probe_at(local.name(), id, ProbeStep::Mark).await?;
         let checks =

@@ -97,7 +97,7 @@ impl InspectArgs {
     }
 }
 
-/// Returns the health of all members, which is empty if the node runs an older release.
+/// Returns the health of all members, which is empty if the user may not observe the cluster.
 pub(super) async fn cluster_health(client: &Client) -> Result<GetClusterHealthResponse, Failure> {
     request_health(client, GetClusterHealthRequest::default()).await
 }
@@ -116,8 +116,7 @@ pub(super) async fn request_health(
     request: GetClusterHealthRequest,
 ) -> Result<GetClusterHealthResponse, Failure> {
     match client.get_cluster_health(request).await {
-        // An older release treats an unknown method as one that needs the admin permission.
-        Err(failure) if matches!(failure.code, Code::Unimplemented | Code::PermissionDenied) => {
+        Err(failure) if failure.code == Code::PermissionDenied => {
             Ok(GetClusterHealthResponse::default())
         }
         response => response,

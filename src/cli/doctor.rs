@@ -28,7 +28,6 @@ use kvstore_tools::args::{ConfigArgs, Connection};
 use kvstore_tools::error::{Error, Result};
 use kvstore_tools::output::{Output, count};
 use serde_json::{Value, json};
-use tonic::Code;
 
 use self::network::Network;
 use self::space::LargestFolders;
@@ -44,7 +43,8 @@ Recommends a shard count if the observed requests would gain from it; that advic
 Exit codes: 0 no problems, 1 problems found.";
 
 /// The notice for a response without the lag of the voters.
-pub(super) const LAG_UNCHECKED: &str = "note: lagging replicas were not checked; for that check, use a member with release 0.6.0 or later as --endpoint";
+pub(super) const LAG_UNCHECKED: &str =
+    "note: lagging replicas were not checked; for that check, use a member as --endpoint";
 
 /// Follows the findings.
 const INCIDENTS: &str = "note: docs/incidents.md has the procedures for common incidents";
@@ -172,11 +172,6 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     let client = connection.client();
     let observed = match client.observe(ObserveRequest {}).await {
         Ok(observed) => observed,
-        Err(failure) if failure.code == Code::Unimplemented => {
-            let text = "the contacted node runs an older release that does not report alarms";
-            let older = Finding::warn("older", &[], text.to_owned(), "upgrade it");
-            return Ok(Diagnosis { findings: vec![older], answered: 1, ..Diagnosis::default() });
-        }
         Err(failure) if failure.is_unconnected() => {
             let remedy = "start the nodes, or pass a running node's address with --endpoint";
             let alone = Finding::warn("unreachable", &[], failure.to_string(), remedy);
@@ -205,7 +200,7 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     let probes = join_all(nodes.iter().map(|node| probe_node(connection, node)));
     let keys = super::encryption::request(&client);
     let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
-    let tenants = space::check_tenants(&client, membership.version, &members);
+    let tenants = space::check_tenants(&client, &members);
     let (health, probes, keys, tenants) =
         join4(request_health(&client, request), probes, keys, tenants).await;
     let health = health?;

@@ -12,14 +12,11 @@ use tonic::Code;
 use super::admin::pair;
 use super::findings::list_nodes;
 
-/// Returns `None` if no responding node has a key, or if the contacted node runs an older release.
+/// Returns `None` if no responding node has a key, or if the user may not list the keys.
 pub(super) async fn request(client: &Client) -> Result<Option<GetEncryptionResponse>, Failure> {
     match client.get_encryption(GetEncryptionRequest::default()).await {
         Ok(response) => Ok((!response.keys.is_empty()).then_some(response)),
-        // An older release treats an unknown method as one that needs the admin permission.
-        Err(failure) if matches!(failure.code, Code::Unimplemented | Code::PermissionDenied) => {
-            Ok(None)
-        }
+        Err(failure) if failure.code == Code::PermissionDenied => Ok(None),
         Err(failure) => Err(failure),
     }
 }

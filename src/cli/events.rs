@@ -10,10 +10,9 @@ use kvstore_net::Client;
 use kvstore_net::proto::admin::{ClusterEvent, ListEventsRequest};
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 use kvstore_tools::args::period;
-use kvstore_tools::error::{Error, Result};
+use kvstore_tools::error::Result;
 use kvstore_tools::output::{Output, print_message, visible};
 use serde_json::{Value, json};
-use tonic::Code;
 
 use super::admin::{InspectArgs, row};
 
@@ -59,13 +58,7 @@ impl Events {
         };
 
         let client = self.look.connection.client();
-        let list = match client.list_events(request.clone()).await {
-            Err(failure) if failure.code == Code::Unimplemented => {
-                let message = "the node runs an older release that records no events; upgrade it";
-                return Err(Error::Failed(message.to_owned()));
-            }
-            response => response?,
-        };
+        let list = client.list_events(request.clone()).await?;
         if self.look.form.is_json() {
             return output.json(&json!({
                 "events": list.events.iter().map(to_json).collect::<Vec<_>>(),

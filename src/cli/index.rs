@@ -6,15 +6,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use kvstore_core::cluster::KeyPattern;
 use kvstore_json::Field;
 use kvstore_net::proto::v1::{
-    Consistency, CreateIndexRequest, DropIndexRequest, GetRingRequest, Index, ListIndexesRequest,
-    RangeRequest,
+    Consistency, CreateIndexRequest, DropIndexRequest, Index, ListIndexesRequest, RangeRequest,
 };
 use kvstore_net::{Client, Failure};
 use kvstore_tools::args::{Connection, OutputArgs};
 use kvstore_tools::error::{Error, Result};
 use kvstore_tools::output::{Output, age, count, print_message, size, visible};
 use serde_json::{Value, json};
-use tonic::Code;
 
 use super::admin::row;
 use super::filter::{Expressions, check_index, expression, expression_list};
@@ -24,9 +22,6 @@ const PROGRESS_INTERVAL_TERMINAL: Duration = Duration::from_secs(2);
 
 /// The time between progress messages in a log.
 const PROGRESS_INTERVAL_LOG: Duration = Duration::from_secs(10);
-
-/// The cluster version that added field expressions.
-const EXPRESSIONS_VERSION: u32 = 5;
 
 const CREATE_HELP: &str = "Examples:
   kvstore index create by-email --prefix user/ --fields 'nocase(email)'
@@ -155,13 +150,7 @@ impl Create {
             reject_wildcard(&client, &request.prefix).await?;
         }
 
-        let response = client.create_index(request).await;
-        let is_invalid = response.as_ref().is_err_and(|it| it.code == Code::InvalidArgument);
-        if is_invalid && !fields.iter().all(Field::is_plain) {
-            note_old_cluster(&client).await;
-        }
-
-        let response = response?;
+        let response = client.create_index(request).await?;
         let Some(mut index) = response.index else {
             return Err(Error::Failed("the node's response has no index".to_owned()));
         };
@@ -217,16 +206,6 @@ async fn sample_prefix(client: &Client, index: &Index) -> Option<String> {
     let page = client.range(request).await.ok()?;
     let scope = page.items.iter().find_map(|item| pattern.scope(item.key.as_bytes()))?;
     String::from_utf8(scope.to_vec()).ok()
-}
-
-/// Explains the error of release 0.4.0, which rejects a field expression as a malformed pointer.
-async fn note_old_cluster(client: &Client) {
-    let ring = client.get_ring(GetRingRequest {}).await;
-    if ring.is_ok_and(|ring| ring.cluster_version < EXPRESSIONS_VERSION) {
-        print_message(&format!(
-            "-FIELD, nocase() and each() need cluster version {EXPRESSIONS_VERSION}; upgrade all nodes, then run `kvstore cluster upgrade`"
-        ));
-    }
 }
 
 /// Returns a function that prints the polls of a build at intervals. Short builds print nothing.

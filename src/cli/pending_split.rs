@@ -1,11 +1,10 @@
 //! Describes an upcoming automatic split for `status`, `doctor` and `node list`, and after every
 //! command that can schedule the split.
 
-use kvstore_api::SPLITTING;
 use kvstore_backup::key_group_rule;
-use kvstore_core::cluster::{Capability, KeyGroups, ShardLayout};
+use kvstore_core::cluster::{KeyGroups, ShardLayout};
 use kvstore_net::proto::admin::{
-    GetClusterSettingsRequest, GetConfigRequest, ListNodesRequest, ListShardsRequest, PendingSplit,
+    GetClusterSettingsRequest, GetConfigRequest, ListNodesRequest, PendingSplit,
 };
 use kvstore_net::{Client, Failure};
 use kvstore_tools::error::Result;
@@ -73,14 +72,6 @@ async fn outlook(client: &Client, joining: Option<&str>) -> Result<Option<String
         return Ok(Some(notice));
     }
 
-    // Releases up to 0.4.0 report a running split only in the listing.
-    let shards = client.list_shards(ListShardsRequest {}).await?.shards;
-    let [shard] = &shards[..] else { return Ok(None) };
-    if shard.change.as_ref().is_some_and(|change| change.step == SPLITTING) {
-        let text = "the cluster is being split; to cancel it, run: kvstore cluster split --cancel";
-        return Ok(Some(text.to_owned()));
-    }
-
     match joining {
         Some(id) if !health.etcd_mode && health.split_cancellation.is_empty() => {
             outlook_after_join(client, id).await
@@ -102,11 +93,10 @@ async fn outlook_after_join(client: &Client, id: &str) -> Result<Option<String>,
     let config = client.get_config(GetConfigRequest::default()).await?.values;
     let setting = |key: &str| config.iter().find(|it| it.key == key).map(|it| it.value.as_str());
 
-    // With default settings, only size or load starts the countdown once the count can be changed.
+    // With default settings, only size or load starts the countdown.
     let is_explicit = |key: &str| config.iter().any(|it| it.key == key && it.origin != "default");
-    let counts_nodes = listing.version < Capability::Resharding.since()
-        || is_explicit("kvstore.hash-ring.split")
-        || is_explicit("kvstore.hash-ring.split-after");
+    let counts_nodes =
+        is_explicit("kvstore.hash-ring.split") || is_explicit("kvstore.hash-ring.split-after");
     let is_automatic = counts_nodes
         && setting("kvstore.hash-ring.split") != Some("manual")
         && setting("kvstore.hash-ring.shards") != Some("1");

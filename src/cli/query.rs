@@ -118,7 +118,6 @@ impl fmt::Display for Plan {
             self.matches
         )?;
 
-        // A zero is not printed, because release 0.4.0 does not report these counts.
         if self.entries_examined > 0 {
             let entries = count(self.entries_examined, "index entry", "index entries");
             write!(f, "; {entries} examined")?;

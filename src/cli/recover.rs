@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 
 use kvstore_backup::SavedSettings;
-use kvstore_core::cluster::{
-    Capability, ClusterState, NodeLifecycle, NodeName, Release, VersionGate as _, list,
-};
+use kvstore_core::cluster::{ClusterState, NodeLifecycle, NodeName, Release, list};
 use kvstore_server::{self as server, RecoveryReport, SurvivingCluster};
 use kvstore_tools::args::{ConfigArgs, OutputArgs};
 use kvstore_tools::error::{Error, Result};
@@ -140,7 +138,7 @@ fn kept_settings(old: &ClusterState) -> Vec<String> {
     }
 
     let postponed = old.split_postponement().seconds;
-    if postponed > 0 && (old.awaits_split() || old.has_capability(Capability::Resharding)) {
+    if postponed > 0 {
         lines.push(format!("the postponement of the automatic split by {}", age(postponed.into())));
     }
     lines

@@ -135,7 +135,6 @@ impl SelectionArgs {
         };
 
         match self.order_by.concat().as_slice() {
-            // Release 0.4.0 has `order_by`, but not `sort`.
             [field] => {
                 request.order_by = Some(field.pointer().to_string());
                 request.reverse ^= field.is_descending();
@@ -171,7 +170,6 @@ mod tests {
         selection.extend(&selection.query())
     }
 
-    /// Clusters of release 0.4.0 have no `sort`.
     #[test]
     fn only_several_fields_use_sort() {
         let one = query("--order-by=-a").expect("a query");
@@ -182,7 +180,6 @@ mod tests {
         assert_eq!(two.sort, ["/a", "-/b"]);
     }
 
-    /// Clusters of release 0.3.0 have no Query call.
     #[test]
     fn only_the_options_of_query_select_that_call() {
         for (argument, uses_query) in [

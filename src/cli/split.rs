@@ -146,14 +146,7 @@ impl SplitArgs {
     }
 
     async fn postpone(&self, client: &Client, seconds: u32, output: &mut Output) -> Result<()> {
-        let request = PostponeSplitRequest { seconds };
-        let until_ms = match client.postpone_split(request).await {
-            Err(failure) if failure.is_unimplemented() => {
-                let message = "the node runs an earlier release, which cannot postpone the split; upgrade it, or restart a node with kvstore.hash-ring.split: manual";
-                return Err(Error::Failed(message.to_owned()));
-            }
-            response => response?.until_ms,
-        };
+        let until_ms = client.postpone_split(PostponeSplitRequest { seconds }).await?.until_ms;
 
         let until = (until_ms > 0).then(|| format_time(until_ms));
         let text = match &until {
@@ -193,7 +186,7 @@ async fn predict(
     client.predict_split(request).await
 }
 
-/// Only reports a failure, because a node with an older release can split but not predict.
+/// Only reports a failure, because a split does not need the prediction.
 async fn try_predict(
     client: &Client,
     split: &SplitClusterResponse,

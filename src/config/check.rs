@@ -1,5 +1,7 @@
 //! Validates constraints that span several keys, and reads the cluster secret from its file.
 
+use kvstore_core::cluster::OLDEST_VERSION;
+
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::Read as _;
@@ -71,12 +73,9 @@ const RULES: &[Rule] = &[
         "has no effect without kvstore.hash-ring.key-group-segments",
     ),
     (
-        &["kvstore.hash-ring.key-group-segments", "kvstore.cluster.version-max"],
-        |s| {
-            s.base.hash_ring.key_group_segments > 0
-                && s.base.cluster.version_max.is_some_and(|it| it < 3)
-        },
-        "needs cluster version 3, but kvstore.cluster.version-max is lower",
+        &["kvstore.cluster.version-max"],
+        |s| s.base.cluster.version_max.is_some_and(|it| it < OLDEST_VERSION),
+        "is below 7, the oldest cluster version that this release runs; set 7 or remove the setting",
     ),
     (
         &["kvstore.node.host", "kvstore.cluster.join"],

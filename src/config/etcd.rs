@@ -6,8 +6,6 @@
 
 use std::time::Duration;
 
-use kvstore_core::cluster::Capability;
-
 use super::keys::show_size;
 use super::layers::row;
 use super::{ConfigError, KEYS, NodeSettings, Origin, Problem, Setting};
@@ -106,7 +104,6 @@ impl NodeSettings {
         let port = self.etcd.port;
         let is_port_taken =
             port == config.server.port || config.grpc.enabled && port == config.grpc.port;
-        let needed_version = Capability::EtcdMode.since();
         let never_splits =
             "has no effect in etcd mode, which keeps all keys in one shard; remove it";
 
@@ -131,11 +128,6 @@ impl NodeSettings {
                 "kvstore.hash-ring.key-group-segments",
                 config.hash_ring.key_group_segments > 0,
                 never_splits,
-            ),
-            (
-                "kvstore.cluster.version-max",
-                config.cluster.version_max.is_some_and(|version| version < needed_version),
-                "is too low, because etcd mode needs cluster version 4; remove the setting",
             ),
         ];
 
@@ -204,7 +196,6 @@ mod tests {
             "kvstore.hash-ring.split-at-start=true",
             "kvstore.hash-ring.split-after=1m",
             "kvstore.hash-ring.key-group-segments=1",
-            "kvstore.cluster.version-max=3",
         ] {
             let error = loaded(&[ON, setting]).expect_err(setting);
             assert!(setting.starts_with(&error.problems[0].key), "{error}");

@@ -368,6 +368,10 @@ fn combinations_that_cannot_work_are_refused() {
             "application.yml:1: kvstore.raft.election-timeout: has to be at least three times kvstore.raft.heartbeat-interval",
         ),
         (
+            "kvstore.cluster.version-max: 6",
+            "application.yml:1: kvstore.cluster.version-max: is below 7, the oldest cluster version that this release runs; set 7 or remove the setting",
+        ),
+        (
             "server.port: 9090",
             "default: kvstore.grpc.port: equals server.port; the two ports must differ",
         ),

@@ -86,8 +86,6 @@ pub enum Bug {
     UnmeteredMemory,
     /// A leader charges only the size of a command, and not the documents that it rewrites.
     UnchargedRewrites,
-    /// A node that has not loaded the cluster version stores a cross-shard batch non-atomically.
-    VersionNotLoaded,
     /// A batch that was waiting during a split is stored non-atomically across the child shards.
     TornBatchAtSplit,
     /// If a shard is split during a multi-key snapshot read, the read continues on each child shard

@@ -52,13 +52,7 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
         shards: identity.shards,
     };
     let secret = Secret::new(config.cluster.secret.clone());
-    let local = LocalPeer::new(who, secret, standing, addresses, why_closed(config));
-
-    // A directory has version 1 until its node has received the cluster state.
-    if identity.cluster_version > 1 {
-        peers::set_cluster_version(&local, identity.cluster_version);
-    }
-    Ok(local)
+    Ok(LocalPeer::new(who, secret, standing, addresses, why_closed(config)))
 }
 
 /// Makes a node that has no cluster yet join one instead of bootstrapping. Must be called before

@@ -48,7 +48,7 @@ use super::identity::{self, DataDirectory, Probation};
 use super::membership::{Admission, Membership, first_state};
 use super::secret_file::SecretFile;
 use super::sharding::{cpu_meter, initial_layout, split_policy};
-use super::{Error, bootstrap, log, staging};
+use super::{Error, bootstrap, log, migration, staging};
 use crate::admin::Observer;
 use crate::monitoring::{Components, readiness};
 
@@ -159,6 +159,7 @@ impl Cluster {
 
         let directory = convert_to_cluster(config, &fs, directory, &*environment)?;
         let local = bootstrap::local(&directory.identity, config)?;
+        local.reject_older_releases(directory.identity.may_have_outdated_peers());
         if let Some(is_etcd_mode) = directory.known_etcd_mode() {
             local.set_etcd_mode(is_etcd_mode);
         }
@@ -332,6 +333,10 @@ impl Cluster {
         let downtime =
             if config.count_downtime { node::Downtime::Counted } else { node::Downtime::Ignored };
 
+        if directory.identity.awaits_migration() && formed.members.len() > 1 {
+            tracing::warn!("{}", migration::PENDING);
+        }
+
         self.has_begun_opening.store(true, Ordering::Release);
         let node = Node::start_with(
             downtime,
@@ -340,6 +345,7 @@ impl Cluster {
                 routes: self.routes.clone(),
                 origin,
                 is_alone: formed.members.len() == 1,
+                awaits_migration: directory.identity.awaits_migration(),
                 log: Arc::clone(&self.log),
                 environment: Arc::clone(&self.environment),
                 settings,
@@ -517,6 +523,9 @@ impl Cluster {
         }
 
         let node = self.node.get().ok_or_else(|| self.why_not_joined())?;
+        if node.awaits_migration() {
+            return Err(migration::PENDING.to_owned());
+        }
         let state = node.meta().state().ok_or(NO_METADATA)?;
         if state.has_gone(node.name()) { Err(LEFT.to_owned()) } else { Ok((node, state)) }
     }

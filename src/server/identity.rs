@@ -45,9 +45,10 @@
 //! | `secured` | `true`; only if authentication is required |
 //! | `encrypted` | `true`; only if other files may be encrypted. This file never is |
 //! | `cluster-version` | the last known cluster version (`cluster/state`); absent for 1 |
-//! | `layout` | the shard count and key group rule of the data; only with key groups, another count than `shards` or a `generation`, and with `cluster-version` 3 or newer |
-//! | `generation` | the generation of the shard ids; only above 0, with `layout` and with `cluster-version` 5 or newer |
-//! | `etcd` | `true`; only in etcd mode, with `cluster-version` 4 or newer, and not while forming or joining |
+//! | `outdated-members` | `true`; only while a member has not returned since the migration to cluster version 7 |
+//! | `layout` | the shard count and key group rule of the data; only with key groups, another count than `shards` or a `generation` |
+//! | `generation` | the generation of the shard ids; only above 0, and with `layout` |
+//! | `etcd` | `true`; only in etcd mode, and not while forming or joining |
 //! | `revision` | the revision of the member list; absent for the initial list |
 //! | `probation-hours` | the running time that is left of the probation; absent afterwards |
 
@@ -60,7 +61,7 @@ use std::{fmt, io};
 
 use kvstore_config::{Config, InitialState, NodeSettings};
 use kvstore_core::cluster::{
-    Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardGroups,
+    ClusterIdentity, Incarnation, MembershipState, NodeName, OLDEST_VERSION, Release, ShardGroups,
     ShardLayout, list,
 };
 use kvstore_core::types::GENERATION_STRIDE;
@@ -90,6 +91,7 @@ const VERSION_MIN: u32 = 1;
 
 /// The identity of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Identity {
     /// A random id that changes when the directory is wiped and reused.
     pub(super) incarnation: Incarnation,
@@ -102,6 +104,8 @@ pub(super) struct Identity {
     pub(super) is_secured: bool,
     /// The last known cluster version.
     pub(super) cluster_version: u32,
+    /// True if a member may still run a release that cannot serve at that version.
+    pub(super) has_outdated_members: bool,
     /// The groups that hold the data, unless `shards` implies them.
     pub(super) layout: Option<ShardGroups>,
     /// True if the data belongs to a cluster in etcd mode.
@@ -147,6 +151,8 @@ struct Record {
     secured: bool,
     #[serde(default, rename = "cluster-version", skip_serializing_if = "Option::is_none")]
     cluster_version: Option<u32>,
+    #[serde(default, rename = "outdated-members", skip_serializing_if = "std::ops::Not::not")]
+    outdated_members: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     layout: Option<ShardLayout>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -196,7 +202,9 @@ impl Record {
         let layout = self.layout.map(|layout| ShardGroups { first, layout });
 
         let Self { incarnation, node, engine, shards, secured: is_secured, .. } = self;
-        let cluster_version = self.cluster_version.unwrap_or(1);
+        // A directory without a cluster has no data to migrate.
+        let default_version = if self.cluster.is_some() { 1 } else { OLDEST_VERSION };
+        let cluster_version = self.cluster_version.unwrap_or(default_version);
         Some(Identity {
             incarnation,
             node,
@@ -205,6 +213,7 @@ impl Record {
             place,
             is_secured,
             cluster_version,
+            has_outdated_members: self.outdated_members,
             layout,
             is_etcd_mode: self.etcd,
             is_encrypted: self.encrypted,
@@ -221,6 +230,7 @@ impl Record {
             place,
             is_secured,
             cluster_version,
+            has_outdated_members,
             layout,
             is_etcd_mode,
             is_encrypted,
@@ -246,6 +256,7 @@ impl Record {
             revision: None,
             secured: is_secured,
             cluster_version: Some(cluster_version).filter(|version| *version > 1),
+            outdated_members: has_outdated_members,
             layout: layout.map(|groups| groups.layout),
             generation: layout.map(ShardGroups::generation).filter(|generation| *generation > 0),
             etcd: is_etcd_mode,
@@ -351,9 +362,14 @@ impl DataDirectory {
     }
 
     /// Persists the cluster version, so that older releases refuse to open the directory.
-    pub(super) fn set_version(&mut self, fs: &dyn FileSystem, version: u32) -> Result<(), Error> {
-        let cluster_version = version.max(self.identity.cluster_version);
-        self.change(fs, Identity { cluster_version, ..self.identity.clone() })
+    pub(super) fn set_version(
+        &mut self,
+        fs: &dyn FileSystem,
+        cluster_version: u32,
+        has_outdated_members: bool,
+    ) -> Result<(), Error> {
+        assert!(cluster_version >= self.identity.cluster_version, "a cluster version only rises");
+        self.change(fs, Identity { cluster_version, has_outdated_members, ..self.identity.clone() })
     }
 
     /// Persists the cluster's custom layout, if it has one.
@@ -362,7 +378,10 @@ impl DataDirectory {
         fs: &dyn FileSystem,
         layout: Option<ShardGroups>,
     ) -> Result<(), Error> {
-        self.change(fs, self.identity.clone().with_layout(layout.or(self.identity.layout)))
+        self.change(
+            fs,
+            Identity { layout: layout.or(self.identity.layout), ..self.identity.clone() },
+        )
     }
 
     fn change(&mut self, fs: &dyn FileSystem, identity: Identity) -> Result<(), Error> {
@@ -375,15 +394,19 @@ impl DataDirectory {
 }
 
 impl Identity {
-    /// Sets the layout. A custom layout raises the cluster version, so that older releases refuse
-    /// to open the directory.
-    fn with_layout(self, layout: Option<ShardGroups>) -> Self {
-        let needed = match layout.map(ShardGroups::generation) {
-            None => 1,
-            Some(0) => Capability::ShardLayouts.since(),
-            Some(_) => Capability::Resharding.since(),
-        };
-        Self { layout, cluster_version: self.cluster_version.max(needed), ..self }
+    /// Reads the identity in `directory` without writing, or returns `None` after any error.
+    pub(super) fn inspect(fs: &dyn FileSystem, directory: &Path) -> Option<Self> {
+        Record::inspect(fs, directory)?.into_identity()
+    }
+
+    /// True if the cluster must be migrated before this node can serve (`node/migration`).
+    pub(super) const fn awaits_migration(&self) -> bool {
+        self.cluster_version < OLDEST_VERSION
+    }
+
+    /// True if a member may run a release that this node cannot work with.
+    pub(super) const fn may_have_outdated_peers(&self) -> bool {
+        self.awaits_migration() || self.has_outdated_members
     }
 
     /// Returns a fresh identity for a directory that holds restored data.
@@ -393,8 +416,8 @@ impl Identity {
         is_etcd_mode: bool,
     ) -> Self {
         let place = ClusterRole::Standalone(Uuid::new_v4());
-        let identity = Self { place, probation_hours: None, ..Self::fresh(settings) };
-        identity.with_layout(layout).with_etcd_mode(is_etcd_mode)
+        let identity = Self { place, layout, probation_hours: None, ..Self::fresh(settings) };
+        identity.with_etcd_mode(is_etcd_mode)
     }
 
     /// Writes a new identity to `directory`, which holds data recovered from the directory of
@@ -407,8 +430,16 @@ impl Identity {
     ) -> Result<(), Error> {
         let incarnation = Incarnation(Uuid::new_v4());
         let place = ClusterRole::Standalone(Uuid::new_v4());
-        let identity = Self { incarnation, place, probation_hours: None, ..self.clone() };
-        identity.with_layout(layout).write(fs, directory)
+        let identity = Self {
+            incarnation,
+            place,
+            cluster_version: self.cluster_version.max(OLDEST_VERSION),
+            has_outdated_members: false,
+            layout,
+            probation_hours: None,
+            ..self.clone()
+        };
+        identity.write(fs, directory)
     }
 
     /// Gives the data directory of `settings` a fresh identity.
@@ -438,7 +469,8 @@ impl Identity {
             shards: config.hash_ring.shards,
             place,
             is_secured: config.security.keeps_out(),
-            cluster_version: 1,
+            cluster_version: OLDEST_VERSION,
+            has_outdated_members: false,
             layout: None,
             is_etcd_mode: false,
             is_encrypted: has_keys(settings),
@@ -520,7 +552,7 @@ impl Identity {
         }
 
         let program = Release::this(config.cluster.version_max);
-        if !program.speaks(self.cluster_version) {
+        if self.cluster_version > program.newest {
             return Err(Error::Foreign(format!(
                 "{directory} belongs to a cluster with version {}, but this release supports {} to {}; start it with the same release as the other nodes",
                 self.cluster_version, program.oldest, program.newest

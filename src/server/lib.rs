@@ -19,6 +19,7 @@ mod identity;
 mod kubernetes;
 mod log;
 mod membership;
+mod migration;
 pub mod monitoring;
 mod populate;
 mod ports;
@@ -176,6 +177,7 @@ impl Server {
         ports::check(settings)?;
         let config = settings.base.clone();
         let tls = Tls::open(settings, &metrics).map_err(Error::Unsupported)?;
+        migration::check_full_stop(settings, tls.as_deref()).await?;
         let (tracer, exporter) = traces::start(&config, &metrics).map_err(Error::Unsupported)?;
 
         let stopping = CancellationToken::new();

@@ -205,7 +205,11 @@ impl Membership {
                 if directory.identity.is_etcd_mode {
                     node.enter_etcd_mode();
                 }
+                if !directory.identity.awaits_migration() {
+                    node.finish_migration();
+                }
                 self.local.set_etcd_mode(state.is_etcd_mode());
+                self.local.reject_older_releases(directory.identity.may_have_outdated_peers());
             }
 
             let event = tokio::select! {
@@ -234,24 +238,30 @@ impl Membership {
             self.local.set_addresses(addresses);
         }
 
-        // The state of a restarted node may be older than the version that it has saved.
-        let version = state.version.max(directory.identity.cluster_version);
-        kvstore_net::peers::set_cluster_version(&self.local, version);
-
         let is_newer = match self.local.standing() {
             MembershipState::Formed(known) => known.revision < formed.revision,
             MembershipState::Forming(_) | MembershipState::Joining => true,
         };
         let layout = state.custom_groups();
         let is_new_layout = layout.is_some() && layout != directory.identity.layout;
-        let is_new_version = state.version > directory.identity.cluster_version;
+        // The state of a restarted node may be older than the version that it has saved.
+        let (version, has_outdated_members) = (state.version, state.has_outdated_members());
+        let saved = (directory.identity.cluster_version, directory.identity.has_outdated_members);
+        let is_new_version =
+            state.has_version() && version >= saved.0 && (version, has_outdated_members) != saved;
         let is_new_mode = state.is_etcd_mode() && !directory.identity.is_etcd_mode;
         if is_newer || is_new_layout || is_new_version || is_new_mode {
             let durable = is_newer.then(|| formed.clone());
             let fs = Arc::clone(&self.fs);
             let stored = spawn_blocking(move || {
                 let stored = if is_new_mode { directory.set_etcd_mode(&*fs) } else { Ok(()) };
-                let stored = stored.and_then(|()| directory.set_version(&*fs, version));
+                let stored = stored.and_then(|()| {
+                    if is_new_version {
+                        directory.set_version(&*fs, version, has_outdated_members)
+                    } else {
+                        Ok(())
+                    }
+                });
                 let stored = stored.and_then(|()| directory.set_layout(&*fs, layout));
                 let members = || durable.map_or(Ok(()), |it| directory.set_formed(&*fs, it));
                 let stored = stored.and_then(|()| members());

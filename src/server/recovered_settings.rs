@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 use kvstore_backup::SavedSettings;
-use kvstore_core::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
+use kvstore_core::cluster::{ClusterState, TransitionError};
 use kvstore_storage::util::fs::{FileSystem, read_file, replace_file};
 use serde::{Deserialize, Serialize};
 
@@ -32,8 +32,7 @@ impl RecoveredSettings {
         self.settings.apply_to(state)?;
         state.set_automatic_factor(self.automatic_factor);
 
-        let may_split = state.awaits_split() || state.has_capability(Capability::Resharding);
-        if self.split_postponed_seconds > 0 && may_split {
+        if self.split_postponed_seconds > 0 {
             state.postpone_split(self.split_postponed_seconds)?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::path::Path;
 use kvstore_backup::{self as backup, Manifest, shard_directory};
 use kvstore_config::{Config, Engine, NodeSettings};
 use kvstore_core::access::{DOCUMENT_BYTES_MAX, Document};
-use kvstore_core::cluster::{Capability, ShardGroups};
+use kvstore_core::cluster::ShardGroups;
 use kvstore_core::types::GENERATION_STRIDE;
 use kvstore_db::node::{CLOCKS, Downtime, count_age_as_downtime};
 use kvstore_storage::engine;
@@ -77,14 +77,6 @@ pub fn restore_node(
         )));
     }
 
-    for (needed, reason) in manifest.required_versions() {
-        if config.cluster.version_max.is_some_and(|version| version < needed) {
-            return Err(Error::Foreign(format!(
-                "the backup {reason} cluster version {needed}; unset kvstore.cluster.version-max"
-            )));
-        }
-    }
-
     let groups = restored_groups(&manifest, config)?;
     if populate::classify(&*fs, directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
@@ -125,14 +117,8 @@ pub fn restore_node(
 fn restored_groups(manifest: &Manifest, config: &Config) -> Result<ShardGroups, Error> {
     let layout = manifest.layout();
     let configured = config.hash_ring.shards;
-    let needed = Capability::Resharding.since();
 
     match manifest.generation() {
-        Some(_) if config.cluster.version_max.is_some_and(|version| version < needed) => {
-            Err(Error::Foreign(format!(
-                "the backup is of a resharded cluster, which needs cluster version {needed}; unset kvstore.cluster.version-max"
-            )))
-        }
         // The shards keep their ids, because prepared transactions refer to them.
         Some(generation) if (1..u32::MAX / GENERATION_STRIDE).contains(&generation) => {
             Ok(ShardGroups::of_generation(generation, layout))

@@ -599,6 +599,7 @@ impl Cluster {
                 routes: groups.map(ShardRoute::new).collect(),
                 origin: self.origin(index),
                 is_alone: self.present().len() == 1,
+                awaits_migration: false,
                 log: Arc::clone(&log),
                 environment: environment as Arc<dyn Environment>,
                 settings,

@@ -1,9 +1,8 @@
 //! The RPCs that revoke and allow single client certificates, shared by gRPC and REST.
 
 use kvstore_core::access::{
-    COMMENT_BYTES_MAX, Caller, CertificateId, ChangeRecord, Document, Permission, Revocation,
+    COMMENT_BYTES_MAX, Caller, CertificateId, ChangeRecord, Permission, Revocation,
 };
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_net::proto::admin::{
     AllowCertificatesRequest, AllowCertificatesResponse, CertificateCutoff, Change,
@@ -35,7 +34,6 @@ impl Api {
         let revoke = |changed| -> Result<UserMutation> {
             let id = parse_id(&request.id)?;
             check_comment(&request.comment)?;
-            self.0.cluster.check_capability(Capability::CertificateRules)?;
             if caller.certificate_id() == Some(id) && !request.force {
                 let message = "this request was sent with the certificate that it revokes; use another credential, or --force to proceed";
                 return Err(Error::new(Reason::FailedPrecondition, message));
@@ -86,7 +84,6 @@ impl Api {
             }
 
             let id = parse_id(&request.id)?;
-            self.0.cluster.check_capability(Capability::CertificateRules)?;
             let now = Timestamp::from_millis(changed.at);
             Ok(Box::new(move |document| document.allow_certificate(&user, id, now).map(|()| true)))
         };
@@ -102,14 +99,6 @@ impl Api {
     ) -> Result<ListCertificateRulesResponse> {
         self.authorize(caller, Permission::Admin).map(drop)?;
         self.list_certificate_rules()
-    }
-
-    /// Fails if the `users` of a backup have certificate rules, which some nodes could not read.
-    pub fn check_certificate_rules(&self, users: &Document) -> Result<()> {
-        if users.certificate_rules().is_empty() {
-            return Ok(());
-        }
-        self.0.cluster.check_capability(Capability::CertificateRules)
     }
 
     /// Like [`Self::certificate_rules`], for a call that is already authorized.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use kvstore_core::access::Document;
-use kvstore_core::cluster::{BackupPlan, Capability, TransitionError};
+use kvstore_core::cluster::{BackupPlan, TransitionError};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use kvstore_db::raft::types::NodeName;
@@ -128,24 +128,12 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         change: UpdateClusterSettingsRequest,
     ) -> ClusterFuture<ClusterSettings>;
 
-    /// Checks that all nodes support `capability`. The error explains how to proceed.
+    /// Returns the cluster version, as far as this node knows it.
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION, or NOT_SERVING if this node does not know the cluster version yet.
-    /// Neither error proves that the cluster lacks the capability: only [`Self::confirm_capability`]
-    /// does.
-    fn check_capability(&self, capability: Capability) -> Result<()>;
-
-    /// Returns whether the current cluster version has `capability`, as confirmed by a quorum. Use it
-    /// before falling back to a weaker guarantee. Fails if the version cannot be confirmed.
-    fn confirm_capability(&self, capability: Capability) -> ClusterFuture<bool> {
-        ready(match self.check_capability(capability) {
-            Err(error) if error.reason() == Reason::FailedPrecondition => Ok(false),
-            checked => checked.map(|()| true),
-        })
-        .boxed()
-    }
+    /// NOT_SERVING if this node does not know the cluster version yet.
+    fn version(&self) -> Result<u32>;
 
     /// Raises the cluster version to the newest version that all nodes support, and returns it.
     fn finish_upgrade(&self) -> ClusterFuture<u32>;

@@ -2,10 +2,7 @@
 
 use futures::future::join;
 use kvstore_core::access::{Caller, Permission, allow};
-use kvstore_core::cluster::{
-    Capability, ClusterState, IndexCatalog, IndexDefinition, KeyGroups, KeyPattern,
-    VersionGate as _,
-};
+use kvstore_core::cluster::{ClusterState, IndexCatalog, IndexDefinition, KeyGroups, KeyPattern};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_db::router::catalogs::shard_deadline;
@@ -64,7 +61,7 @@ impl Api {
     ) -> Result<ListIndexesResponse> {
         self.observed(Rpc::ListIndexes, call.subject(""), async {
             let router = self.router(allow(&call.caller, Permission::Known)?);
-            let state = self.confirmed_state::<IndexCatalog>(call.deadline).await?;
+            let state = self.confirmed_state(call.deadline).await?;
 
             let mut catalog = state.indexes().clone();
             catalog.indexes.retain(|_, index| is_visible(index, &call.caller));
@@ -178,10 +175,6 @@ fn partition(segments: u32, delimiter: &str) -> Result<Option<KeyGroups>> {
 /// Returns the ids of the indexes whose size and use the cluster can report to `caller`. The totals
 /// of a shared index would reveal the data and the activity of other users.
 fn measurable(state: &ClusterState, caller: &Caller) -> Vec<u64> {
-    if !state.has_capability(Capability::FieldExpressions) {
-        return Vec::new();
-    }
-
     let indexes = state.indexes().indexes.iter();
     let readable = indexes.filter(|(_, index)| may_read_prefix(caller, index.prefix().as_bytes()));
     readable.map(|(id, _)| *id).collect()

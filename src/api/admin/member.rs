@@ -16,7 +16,7 @@ use futures::FutureExt as _;
 use futures::future::ready;
 use kvstore_core::access::Document;
 use kvstore_core::cluster::{
-    BackupPlan, Capability, ClusterState, NodeLifecycle, TransitionError, list,
+    BackupPlan, ClusterState, NodeLifecycle, TransitionError, VersionGate as _, list,
 };
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
@@ -304,12 +304,8 @@ impl ClusterAdmin for Member {
         self.propose(move |state| settings::update(state, &change))
     }
 
-    fn check_capability(&self, capability: Capability) -> Result<()> {
-        Self::check_capability(self, capability)
-    }
-
-    fn confirm_capability(&self, capability: Capability) -> ClusterFuture<bool> {
-        Self::confirm_capability(self, capability)
+    fn version(&self) -> Result<u32> {
+        self.node()?.active_version().ok_or_else(version_unknown)
     }
 
     fn finish_upgrade(&self) -> ClusterFuture<u32> {
@@ -372,5 +368,10 @@ impl ClusterAdmin for Member {
 
 fn not_joined() -> Error {
     let message = "this node has not joined its cluster yet";
+    Error::new(Reason::NotServing, message)
+}
+
+pub(crate) fn version_unknown() -> Error {
+    let message = "this node does not know the cluster version yet, because it has just started or the cluster is new; nothing was changed; try again";
     Error::new(Reason::NotServing, message)
 }

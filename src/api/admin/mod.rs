@@ -14,7 +14,6 @@
 //! * `users`: users, roles and tokens.
 
 pub mod authorize;
-pub(crate) mod capabilities;
 pub(crate) mod certificates;
 pub mod changes;
 pub mod cluster;

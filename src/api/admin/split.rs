@@ -116,7 +116,6 @@ pub async fn describe(node: &Node, state: &ClusterState) -> Option<Resharding> {
 }
 
 /// Estimates how many keys are copied, by extrapolating from this node's replicas of the targets.
-/// This also works below cluster version 5, where the coordinator does not report to other nodes.
 pub(super) fn keys_copied(node: &Node) -> Option<u64> {
     let targets = node.meta().state()?.next_groups()?;
     let local: Vec<_> = targets.ids().filter_map(|id| node.replica(GroupId(id.0))).collect();

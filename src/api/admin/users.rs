@@ -9,7 +9,7 @@ use kvstore_core::access::{
     Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, TOKEN, Token, TokenHash,
     UserChange,
 };
-use kvstore_core::cluster::{Capability, TransitionError};
+use kvstore_core::cluster::TransitionError;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_net::proto::admin::{
     self, AddTokenRequest, AddTokenResponse, DeleteRoleRequest, DeleteRoleResponse,
@@ -54,26 +54,12 @@ impl Api {
             }
             let before = document.clone();
             let done = change(document);
-            if !before.has_etcd_credentials()
-                && let Err(error) = api.check_etcd_credentials(document)
-            {
-                *document = before;
-                return Err(TransitionError(denied.get_or_init(|| error).message().to_owned()));
-            }
             describe_change(changes::of_users(&before, document));
             done
         });
 
         let result = self.0.cluster.change_users(authorized).await;
         result.map_err(|error| denial.get().cloned().unwrap_or(error))
-    }
-
-    /// Fails if `users` has passwords or common names, and some nodes may not understand them.
-    pub fn check_etcd_credentials(&self, users: &Document) -> Result<()> {
-        if users.has_etcd_credentials() {
-            self.0.cluster.check_capability(Capability::EtcdCredentials)?;
-        }
-        Ok(())
     }
 
     /// Lists roles, users and tokens.
@@ -115,10 +101,9 @@ impl Api {
         headers: &HeaderMap,
         caller: &Caller,
     ) -> Result<SetUserResponse> {
-        self.check_name_reuse(&request, caller).await?;
-
         let entry = EntryName::User(request.name.clone());
-        let change = |by| self.with_incarnation(request.name.clone(), set_user(request, by));
+        let change =
+            |by| super::reused_names::with_incarnation(request.name.clone(), set_user(request, by));
         let changed = self.change_entry(caller, entry, headers, change).await?;
         Ok(SetUserResponse { pending: changed.pending })
     }

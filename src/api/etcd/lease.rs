@@ -212,7 +212,7 @@ impl EtcdService {
             let ttl = u32::try_from(ttl).ok().and_then(TtlSeconds::new);
             let ttl = ttl.ok_or_else(|| etcd_status(Code::OutOfRange, "too large lease TTL"))?;
             let owner = call.caller.principal().unwrap_or_default();
-            let limit = LeaseLimit::new(self.api.has_lease_shares());
+            let limit = LeaseLimit::DEFAULT;
             let now_ms = self.node().map_or(0, |node| node.events().now().as_millis());
 
             // A grant fails at the deadline, which bounds the retries.

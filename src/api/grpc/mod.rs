@@ -101,7 +101,7 @@ fn with_headers<T>(api: &Api, rpc: Rpc, message: T) -> Response<T> {
         let ttl = lock_ttl::seconds(election_timeout);
         response.metadata_mut().insert(lock_ttl::HEADER, ttl.into());
     }
-    if pipeline::carries(rpc) && api.offers_pipelining() {
+    if pipeline::carries(rpc) {
         response.metadata_mut().insert(pipeline::OFFER_HEADER, MetadataValue::from_static("1"));
     }
     response

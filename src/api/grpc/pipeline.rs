@@ -7,7 +7,6 @@
 //! streamed in completion order, so a slow call delays no other call.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +14,6 @@ use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use kvstore_core::access::{CallPermit, Caller};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_db::budget::Charge;
@@ -89,19 +87,6 @@ type RunningCalls = FuturesUnordered<BoxFuture<'static, ChargedResult>>;
 /// True if a pipeline can carry calls of `rpc`.
 pub(super) fn carries(rpc: Rpc) -> bool {
     METHODS.iter().any(|(_, it)| *it == rpc)
-}
-
-impl Api {
-    /// True if every node of the cluster serves pipelines.
-    pub(super) fn offers_pipelining(&self) -> bool {
-        if self.0.offers_pipelining.load(Ordering::Relaxed) {
-            return true;
-        }
-
-        let is_supported = self.0.cluster.check_capability(Capability::Pipelining).is_ok();
-        self.0.offers_pipelining.fetch_or(is_supported, Ordering::Relaxed);
-        is_supported
-    }
 }
 
 /// Starts the calls of `request`, and responds as soon as the first has completed.

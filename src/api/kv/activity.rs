@@ -2,7 +2,6 @@
 //! not read.
 
 use kvstore_core::access::Permission;
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_net::proto::v1::{Activity, GetActivityRequest, GetActivityResponse};
@@ -48,7 +47,6 @@ impl Api {
     ) -> Result<GetActivityResponse> {
         self.authorize(&call.caller, Permission::Observe).map(drop)?;
         let limit = checked_limit(request.limit.unwrap_or(LIMIT_DEFAULT), LIMIT_MAX)?;
-        self.0.cluster.check_capability(Capability::Usage)?;
 
         let unavailable = || Error::new(Reason::NotServing, "the node is starting or stopping");
         let collect = self.0.activity_collector.get().ok_or_else(unavailable)?;

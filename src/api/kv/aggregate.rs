@@ -4,7 +4,6 @@
 //! need no decimal arithmetic.
 
 use kvstore_core::access::{Caller, Permission, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_db::budget::Charge;
@@ -106,8 +105,7 @@ impl Api {
 
         // Authorize the range before a page token narrows it, because the plan depends on its bounds.
         allow(caller, Permission::ReadRange(query.range())).map(drop)?;
-        self.0.cluster.check_capability(Capability::Aggregates)?;
-        Ok((self.with_selection(query, selection, caller)?, aggregation))
+        Ok((selection::apply(query, selection, caller), aggregation))
     }
 
     /// Formats the final `totals`. Each group repeats the `pointers`, so the response can be much

@@ -14,7 +14,7 @@ use kvstore_net::proto::v1::{
 };
 
 use super::txn::written_values;
-use crate::admin::capabilities::version_unknown;
+use crate::admin::member::version_unknown;
 use crate::{Api, call::Call};
 
 /// A write's attribution, or the reason to reject the write. Handlers return that error only after

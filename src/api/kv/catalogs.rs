@@ -53,7 +53,7 @@ impl Api {
         call: &Call,
     ) -> Result<(bool, C)> {
         let change = |state: &mut ClusterState| Ok((C::of(state).clone(), transition(state)?));
-        let commit = router.change_catalog(self.catalog_node::<C>()?, &change, call.deadline);
+        let commit = router.change_catalog(self.catalog_node()?, &change, call.deadline);
         let ((before, result), after) = Box::pin(commit).await?;
 
         describe_change(describe(&before, &after, result));
@@ -63,20 +63,15 @@ impl Api {
         Ok((result, after))
     }
 
-    /// Reads the cluster state linearizably, because a client takes a missing entry of `C` for a removed one.
-    pub(crate) async fn confirmed_state<C: Catalog>(
-        &self,
-        deadline: Instant,
-    ) -> Result<Arc<ClusterState>> {
-        timeout_at(deadline, self.catalog_node::<C>()?.meta().confirmed()).await.map_err(|_| {
+    /// Reads the cluster state linearizably, because a client takes a missing entry for a removed one.
+    pub(crate) async fn confirmed_state(&self, deadline: Instant) -> Result<Arc<ClusterState>> {
+        timeout_at(deadline, self.catalog_node()?.meta().confirmed()).await.map_err(|_| {
             let message = "the deadline passed before a quorum confirmed the cluster state";
             Error::new(Reason::DeadlineExceeded, message)
         })?
     }
 
-    /// Returns the local node, if its cluster supports the catalog `C`.
-    fn catalog_node<C: Catalog>(&self) -> Result<&Node> {
-        self.0.cluster.check_capability(C::CAPABILITY)?;
+    fn catalog_node(&self) -> Result<&Node> {
         let unsupported = || Error::new(Reason::FailedPrecondition, "this server has no cluster");
         Ok(self.0.cluster.as_member().ok_or_else(unsupported)?.node()?)
     }

@@ -1,10 +1,9 @@
 //! The `DeleteRange` operation. The caller needs write permission for the entire range.
 
 use kvstore_core::access::{Permission, allow};
-use kvstore_core::cluster::{Capability, HistoryCatalog};
+use kvstore_core::cluster::HistoryCatalog;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
-use kvstore_db::router::DeleteCommands;
 use kvstore_net::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
 use kvstore_storage::engine::KeyRange;
 
@@ -27,12 +26,7 @@ impl Api {
             check_closed(bounds, all)?;
             check_within_prefix(bounds)?;
             let query = self.key_query(&start_key, &end_key, Some(&prefix), false, true)?;
-            self.0.cluster.check_capability(Capability::DeleteRange)?;
             let router = self.router(allow(&call.caller, Permission::WriteRange(query.range()))?);
-            let commands = match self.0.cluster.check_capability(Capability::DeterministicDeletes) {
-                Ok(()) => DeleteCommands::ManyKeys,
-                Err(_) => DeleteCommands::OneKey,
-            };
 
             let is_recorded = |catalog: &HistoryCatalog| has_policy(query.range(), catalog);
             let attribution =
@@ -40,8 +34,7 @@ impl Api {
             let router = router.attributed(attribution);
 
             let record = DeleteRecord::begin(self, &call, bounds);
-            let result =
-                router.delete_range_with(query, commands, record.deleted(), call.deadline).await;
+            let result = router.delete_range_with(query, record.deleted(), call.deadline).await;
             record.end(&result);
             Ok(DeleteRangeResponse { deleted: result? })
         })

@@ -86,7 +86,7 @@ impl Api {
 
         let read = || {
             let freshness = validate::freshness(consistency, self.limits())?;
-            let pointer = pointer.as_deref().map(|text| self.get_pointer(text)).transpose()?;
+            let pointer = pointer.as_deref().map(validate::pointer).transpose()?.map(Box::new);
             let router = self.router(allow(caller, Permission::Read(&key))?);
             Ok(match router.read_key_now(key.as_bytes(), freshness)? {
                 Poll::Ready(document) if fits(document.as_ref(), memory, bytes_max) => {

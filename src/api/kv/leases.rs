@@ -1,13 +1,12 @@
 //! The lease operations. Granting, renewing and revoking need write permission for at least one key.
 //! The home shard checks that the caller owns the lease.
 
-use kvstore_core::access::{Caller, Grant, Permission, allow, principal_name};
-use kvstore_core::cluster::Capability;
+use kvstore_core::access::{Caller, Permission, allow, principal_name};
 use kvstore_core::command::{LeaseRef, LeaseScope, LeaseUser, TtlSeconds, Txn};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::{Key, LeaseId};
-use kvstore_db::router::{LeaseLimit, Router};
+use kvstore_db::router::LeaseLimit;
 use kvstore_db::shard::leases::{KEYS_MAX, LISTED_BYTES, LiveLease};
 use kvstore_net::proto::v1::{
     GetLeaseRequest, GetLeaseResponse, GrantLeaseRequest, GrantLeaseResponse, Lease,
@@ -30,7 +29,7 @@ impl Api {
         call: Call,
     ) -> Result<GrantLeaseResponse> {
         self.observed(Rpc::GrantLease, call.subject(""), async {
-            let router = self.lease_router(allow(&call.caller, WRITER)?)?;
+            let router = self.router(allow(&call.caller, WRITER)?);
             let ttl = TtlSeconds::new(request.ttl).ok_or_else(|| {
                 Error::new(
                     Reason::InvalidTtl,
@@ -39,7 +38,7 @@ impl Api {
             })?;
             let request_id = call.request_id(request.request_id.as_deref())?;
             let owner = call.caller.principal().unwrap_or_default();
-            let limit = LeaseLimit::new(self.has_lease_shares());
+            let limit = LeaseLimit::DEFAULT;
             let id = router.grant_lease(ttl, owner, limit, request_id, call.deadline).await?;
             Ok(GrantLeaseResponse { id: id.get() })
         })
@@ -53,7 +52,7 @@ impl Api {
         call: Call,
     ) -> Result<RenewLeasesResponse> {
         self.observed(Rpc::RenewLeases, call.subject(""), async {
-            let router = self.lease_router(allow(&call.caller, WRITER)?)?;
+            let router = self.router(allow(&call.caller, WRITER)?);
             validate::batch_entries(request.ids.len(), self.0.limits.batch_entries)?;
             let ids: Vec<_> =
                 request.ids.into_iter().map(validate::lease_id).collect::<Result<_>>()?;
@@ -71,7 +70,7 @@ impl Api {
         call: Call,
     ) -> Result<RevokeLeaseResponse> {
         self.observed(Rpc::RevokeLease, call.subject(""), async {
-            let router = self.lease_router(allow(&call.caller, WRITER)?)?;
+            let router = self.router(allow(&call.caller, WRITER)?);
             let id = validate::lease_id(request.id)?;
             let user = self.lease_writer(&call.caller);
             let router = router.attributed(self.attribution(&call.caller)?);
@@ -89,7 +88,7 @@ impl Api {
         call: Call,
     ) -> Result<GetLeaseResponse> {
         self.observed(Rpc::GetLease, call.subject(""), async {
-            let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
+            let router = self.router(allow(&call.caller, Permission::Known)?);
             let (id, user) = (validate::lease_id(request.id)?, lease_user(&call.caller));
             let Lease { granted_ttl, ttl, owner, .. } =
                 describe(router.get_lease(id, &user, call.deadline).await?);
@@ -115,7 +114,7 @@ impl Api {
         call: Call,
     ) -> Result<ListLeasesResponse> {
         self.observed(Rpc::ListLeases, call.subject(""), async {
-            let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
+            let router = self.router(allow(&call.caller, Permission::Known)?);
             let limit = validate::page_limits(request.limit, &self.0.limits)?.items;
             let from = validate::lease_page_token(&request.page_token)?;
             call.memory.reserve_response(limit * LISTED_BYTES, call.deadline).await?;
@@ -133,9 +132,7 @@ impl Api {
     pub(crate) fn lease_writer(&self, caller: &Caller) -> LeaseUser {
         match caller.principal().zip(caller.rights()) {
             Some((principal, rights))
-                if self.is_etcd_mode()
-                    && !rights.write.covers(KeyRange::ALL)
-                    && self.0.cluster.check_capability(Capability::LeaseScopes).is_ok() =>
+                if self.is_etcd_mode() && !rights.write.covers(KeyRange::ALL) =>
             {
                 LeaseScope::user(principal, rights.write.prefixes())
             }
@@ -163,11 +160,6 @@ impl Api {
             }
         }
         Ok(())
-    }
-
-    fn lease_router(&self, granted: Grant) -> Result<&Router> {
-        self.0.cluster.check_capability(Capability::Leases)?;
-        Ok(self.router(granted))
     }
 }
 

@@ -38,16 +38,13 @@ pub(super) mod watch;
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Once};
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use futures::{FutureExt as _, TryFutureExt as _};
 use kvstore_core::access::{Permission, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::{Key, RequestId, Value, Version};
-use kvstore_db::injected_bugs::{self, Bug};
 use kvstore_db::router::{Atomicity, Batch, ClusterCounts, Put, Query, delete_result, put_result};
 use kvstore_db::tasks::spawn_blocking;
 use kvstore_db::test_mode::is_unit_test;
@@ -204,32 +201,8 @@ impl Api {
 
         let router = self.router(allow(&call.caller, Permission::WriteAll(&entries))?);
         let router = router.attributed(attribution?).charging(call.memory.account());
-        let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
+        let atomicity = if per_shard { Atomicity::PerShard } else { Atomicity::Required };
         router.put_batch(Batch { entries, ttl, request_id }, atomicity, call.deadline)
-    }
-
-    /// Returns the atomicity to request for a batch. Batches are atomic in cluster version 2 and
-    /// later. A node that has just started may have no cluster version or an outdated one, so it
-    /// falls back to per-shard batches only after a quorum confirms the lower version.
-    fn batch_atomicity(&self) -> Atomicity {
-        if self.0.cluster.check_capability(Capability::Transactions).is_ok() {
-            return Atomicity::Required;
-        }
-        if injected_bugs::is(Bug::VersionNotLoaded) {
-            return Atomicity::PerShard;
-        }
-        let cluster = Arc::clone(&self.0.cluster);
-        Atomicity::IfSupported(Box::new(move || {
-            let is_supported = cluster.confirm_capability(Capability::Transactions);
-            Box::pin(is_supported.inspect_ok(|is_supported| {
-                static WARNING: Once = Once::new();
-                if !is_supported {
-                    WARNING.call_once(|| tracing::warn!(
-                        "batches are atomic only within each shard at cluster version 1; run `kvstore cluster upgrade`"
-                    ));
-                }
-            }))
-        }))
     }
 
     fn checked_entries(&self, entries: HashMap<String, String>) -> Result<Vec<(Key, Value)>> {
@@ -275,7 +248,6 @@ impl Api {
             call.memory.reserve_response(most, call.deadline).await?;
 
             let items = if validate::is_snapshot(request.consistency) {
-                self.0.cluster.check_capability(Capability::Snapshots)?;
                 let router = router.charging(call.memory.account());
                 Box::pin(router.read_keys_atomically(keys, limits.page_bytes, call.deadline))
                     .await?
@@ -324,8 +296,7 @@ impl Api {
     /// Returns storage and operation statistics.
     pub(super) async fn stats(&self, _: StatsRequest, call: Call) -> Result<StatsResponse> {
         let router = self.router(allow(&call.caller, Permission::Observe)?);
-        let peers_can_count = self.0.cluster.check_capability(Capability::ExactCounts).is_ok();
-        let counts = router.counts(peers_can_count).await?;
+        let counts = router.counts().await?;
         let api = self.clone();
         let collected = spawn_blocking(move || api.collect_stats(counts)).await;
         collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))

@@ -2,7 +2,6 @@
 //! membership, ignore case, compare times, name its index and report its plan.
 
 use kvstore_core::access::{Caller, Permission, Rights, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::beyond_prefix;
@@ -82,11 +81,7 @@ impl Api {
 
         // Authorize the range before a page token narrows it, because the plan depends on its bounds.
         allow(caller, Permission::ReadRange(query.range())).map(drop)?;
-        if query_options::are_used(request) {
-            self.0.cluster.check_capability(Capability::FieldExpressions)?;
-        }
-        self.0.cluster.check_capability(Capability::Indexes)?;
-        self.with_selection(query, selection, caller)
+        Ok(selection::apply(query, selection, caller))
     }
 }
 

@@ -12,11 +12,6 @@ use super::validate;
 /// Maximum number of entries in `ignore_case` and in `as_time`: one for each test and sort field.
 const COLLATED_MAX: usize = TERMS_MAX + INDEX_FIELDS_MAX;
 
-/// True if `request` has a field that needs `Capability::FieldExpressions`.
-pub(super) const fn are_used(request: &QueryRequest) -> bool {
-    !request.sort.is_empty() || !request.ignore_case.is_empty() || !request.index.is_empty()
-}
-
 /// Returns the normalized ordering, if any, and true if the query reads it backwards.
 pub(super) fn order(request: &QueryRequest) -> Result<(Option<Order>, bool)> {
     let fields = match (&request.order_by, &request.sort[..]) {

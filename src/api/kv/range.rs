@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kvstore_core::access::{Permission, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::Key;
@@ -79,7 +78,7 @@ impl Api {
                 validate::bound(&delimiter, "delimiter", &self.0.limits)?;
                 (selection.delimiter, selection.delimiter_from) = (delimiter, prefix.len());
             }
-            let query = self.with_selection(query, selection, &call.caller)?;
+            let query = selection::apply(query, selection, &call.caller);
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
             if format == ItemFormat::Encoded {
                 read.query.allow_encoded_items();
@@ -120,7 +119,6 @@ impl Api {
 
         let mut new_snapshot = None;
         if is_first && wants_snapshot {
-            self.0.cluster.check_capability(Capability::Snapshots)?;
             let snapshot = self.0.snapshots.take(router, &query, &call.memory, call.deadline);
             let snapshot = Box::pin(snapshot).await?;
             query = query.within(snapshot.id);

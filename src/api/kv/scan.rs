@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures::{Stream, stream};
 use kvstore_core::access::{Caller, Permission, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_db::budget::Charge;
@@ -86,7 +85,7 @@ impl Api {
 
         let query = self.key_query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
         let selection = selection::parse(filter, &fields, keys_only)?;
-        let query = self.with_selection(query, selection, &call.caller)?;
+        let query = selection::apply(query, selection, &call.caller);
         if limit == Some(0) {
             let message = "limit is 0; it must be at least 1, or omitted for no limit";
             return Err(Error::new(Reason::InvalidLimit, message));
@@ -94,9 +93,6 @@ impl Api {
 
         allow(&call.caller, Permission::ReadRange(query.range())).map(drop)?;
         let wants_snapshot = validate::is_snapshot(consistency);
-        if wants_snapshot {
-            self.0.cluster.check_capability(Capability::Snapshots)?;
-        }
 
         Ok(State {
             _selection: selection::charge(query.selection(), &call.memory)?,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_core::access::Caller;
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::Value;
 use kvstore_db::budget::Charge;
@@ -16,7 +15,6 @@ use kvstore_storage::engine::KeyRange;
 
 use super::query::readable_from;
 use super::{query_options, validate};
-use crate::Api;
 use crate::memory::{CallMemory, ELEMENT_BYTES};
 
 /// Maximum number of tests in `filter` and `membership` together, and of pointers in `fields`. Each
@@ -26,50 +24,25 @@ pub(super) const TERMS_MAX: usize = 32;
 /// Maximum total size of the pointers and operands of a selection.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
-impl Api {
-    /// Adds `selection` to a plain query of `caller`, if the cluster can evaluate it.
-    pub(super) fn with_selection(
-        &self,
-        query: Query,
-        selection: Selection,
-        caller: &Caller,
-    ) -> Result<Query> {
-        let selection = self.supported(selection, query.range(), caller)?;
-        Ok(query.selecting(selection))
+/// Adds `selection` to a plain query of `caller`.
+pub(super) fn apply(query: Query, selection: Selection, caller: &Caller) -> Query {
+    let selection = for_caller(selection, query.range(), caller);
+    query.selecting(selection)
+}
+
+/// Sets what the plans for `caller` may do within `range`. Returns `None` for a plain read.
+pub(super) fn for_caller(
+    mut selection: Selection,
+    range: KeyRange<'_>,
+    caller: &Caller,
+) -> Option<Arc<Selection>> {
+    if selection == Selection::default() {
+        return None;
     }
 
-    /// Checks that the cluster can evaluate `selection`, and sets what the plans for `caller` may do
-    /// within `range`. Returns `None` for a plain read.
-    pub(super) fn supported(
-        &self,
-        mut selection: Selection,
-        range: KeyRange<'_>,
-        caller: &Caller,
-    ) -> Result<Option<Arc<Selection>>> {
-        if selection == Selection::default() {
-            return Ok(None);
-        }
-        self.0.cluster.check_capability(Capability::Documents)?;
-        if !selection.as_time.is_empty() {
-            self.0.cluster.check_capability(Capability::TimeFields)?;
-        }
-        if selection.memberships.iter().any(MembershipTest::is_contains_any) {
-            self.0.cluster.check_capability(Capability::ContainsAny)?;
-        }
-
-        selection.readable_from = readable_from(caller, range);
-        selection.has_options =
-            self.0.cluster.check_capability(Capability::FieldExpressions).is_ok();
-        selection.has_patterns = self.0.cluster.check_capability(Capability::KeyPatterns).is_ok();
-        selection.may_tally = selection.is_count && selection.has_options;
-        Ok(Some(Arc::new(selection)))
-    }
-
-    /// Validates the pointer of a Get.
-    pub(super) fn get_pointer(&self, text: &str) -> Result<Box<Pointer>> {
-        self.0.cluster.check_capability(Capability::Documents)?;
-        validate::pointer(text).map(Box::new)
-    }
+    selection.readable_from = readable_from(caller, range);
+    selection.may_tally = selection.is_count;
+    Some(Arc::new(selection))
 }
 
 /// Validates a request's `filter` and `fields`.

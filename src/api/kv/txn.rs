@@ -68,7 +68,6 @@ impl Api {
         call: &Call,
     ) -> Result<impl Future<Output = Result<(ResponseContext, TxnOutcome)>> + use<>> {
         self.check_serving()?;
-        self.0.cluster.check_capability(Capability::Transactions)?;
         let limits = self.limits();
         let TxnRequest { conditions, operations, otherwise, request_id, comment: _ } = request;
         validate::batch_entries(
@@ -113,28 +112,26 @@ impl Api {
         let granted = allow(&call.caller, Permission::Each { read: &read, write: &write })?;
         let tests_lease = txn.conditions.iter().any(|it| matches!(it.test, Predicate::Lease(_)));
         if tests_lease || txn.leases().next().is_some() {
-            self.0.cluster.check_capability(Capability::Leases)?;
             self.scope_leases(txn, &call.caller)?;
         }
         if txn.needs_version_3() {
-            self.0.cluster.check_capability(Capability::Documents)?;
             charge_parsed(txn, call)?;
-            if self.0.cluster.check_capability(Capability::StrictKeepTtl).is_err() {
-                downgrade_replacements(txn);
-            }
+            self.downgrade_replacements(txn)?;
         }
         Ok(self.router(granted))
     }
-}
 
-/// Turns each put with `keep_ttl` into the update that nodes below cluster version 8 can decode.
-fn downgrade_replacements(txn: &mut Txn) {
-    for operation in txn.operations.iter_mut().chain(&mut txn.otherwise) {
-        if let Operation::Update { update, .. } = operation
-            && let Update::ReplaceExisting { value } = &**update
-        {
-            **update = Update::Replace { value: value.clone() };
+    /// Below cluster version 8, turns each put with `keep_ttl` into the update that all nodes can decode.
+    fn downgrade_replacements(&self, txn: &mut Txn) -> Result<()> {
+        for operation in txn.operations.iter_mut().chain(&mut txn.otherwise) {
+            if let Operation::Update { update, .. } = operation
+                && let Update::ReplaceExisting { value } = &**update
+                && self.0.cluster.version()? < Capability::StrictKeepTtl.since()
+            {
+                **update = Update::Replace { value: value.clone() };
+            }
         }
+        Ok(())
     }
 }
 
@@ -222,7 +219,7 @@ fn checked_operations(
     Ok(operations)
 }
 
-/// Validates an operation. Only operations that use a feature of cluster version 3 become updates.
+/// Validates an operation. It becomes an update only if no plain operation can express it.
 pub(super) fn checked_operation(
     kind: Option<operation::Kind>,
     caller: &Caller,

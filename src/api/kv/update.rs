@@ -4,7 +4,6 @@
 use std::future::Future;
 
 use futures::future::BoxFuture;
-use kvstore_core::cluster::Capability;
 use kvstore_core::command::{
     Condition, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
@@ -108,10 +107,7 @@ impl Api {
         } = request;
         let precondition = match (if_exists, if_version) {
             (false, version) => Precondition::Version(version),
-            (true, None) => {
-                self.0.cluster.check_capability(Capability::ExistenceConditions)?;
-                Precondition::Exists
-            }
+            (true, None) => Precondition::Exists,
             (true, Some(_)) => {
                 let message = "if_exists cannot be combined with if_version, because a version already implies whether the key exists; set only one";
                 return Err(Error::new(Reason::InvalidRequest, message));

@@ -1,7 +1,6 @@
 //! The `GetUsage` operation.
 
 use kvstore_core::access::{Permission, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_db::shard::usage::{REPORT_BYTES_MAX, Size};
@@ -29,7 +28,6 @@ impl Api {
             let delimiter = checked_delimiter(&request.delimiter)?;
             let limit = checked_limit(request.limit.unwrap_or(LIMIT_DEFAULT), LIMIT_MAX)?;
             let router = self.router(allow(&call.caller, Permission::ReadRange(keys.range()))?);
-            self.0.cluster.check_capability(Capability::Usage)?;
 
             call.memory.reserve_response(WORKING_BYTES, call.deadline).await?;
             let report =

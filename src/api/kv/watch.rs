@@ -20,7 +20,6 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::{Stream, StreamExt as _, stream};
 use kvstore_core::access::{Caller, Grant, Permission, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::telemetry::OpenResourceGuard;
@@ -193,7 +192,7 @@ impl Api {
             }
         };
         let selection = selection::parse(filter, &fields, keys_only)?;
-        let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
+        let selection = selection::for_caller(selection, KeyRange::ALL, &call.caller);
         let format = EventFormat { keys_only, selection };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
 
@@ -220,7 +219,7 @@ impl Api {
             let until = if call.has_client_deadline { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
             let selection = selection::parse(filter, &fields, keys_only)?;
-            let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
+            let selection = selection::for_caller(selection, KeyRange::ALL, &call.caller);
             let format = EventFormat { keys_only, selection };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut subscription =
@@ -285,7 +284,8 @@ impl Api {
         if ending.is_cancelled() || self.0.traffic.is_closed() {
             return Err(ended(self, None));
         }
-        self.0.cluster.check_capability(Capability::Watch)?;
+        // A new cluster starts its change logs once it has decided its version.
+        self.0.cluster.version()?;
 
         let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
         let terms = format.selection.as_deref().map(selection::memory_bytes);

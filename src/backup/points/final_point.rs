@@ -40,9 +40,6 @@ impl Agent {
                 match response {
                     Ok(true) => return Ok(()),
                     Ok(false) => failed_rounds += 1,
-                    Err(error) if error.reason() == Reason::FailedPrecondition => {
-                        return Err("the archiving node runs an older release");
-                    }
                     Err(error) => tracing::debug!(%error, "will request the final point again"),
                 }
             }

@@ -131,7 +131,7 @@ impl PointSnapshot {
         self.reads.run(0, confirm).await
     }
 
-    /// Resets the idle time of every view. Needs `Capability::RetiredLogs`.
+    /// Resets the idle time of every view.
     pub(super) async fn keep_alive(&self) -> Result<()> {
         let read = |shard: &ShardId| self.export(shard.0, ExportRequest::Keys(Vec::new()));
         for chunk in self.views.shards().collect::<Vec<_>>().chunks(READS_MAX) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, KeyGroups, ShardGroups, ShardLayout, VersionGate as _};
+use kvstore_core::cluster::{KeyGroups, ShardGroups, ShardLayout, VersionGate as _};
 use kvstore_core::command::{
     Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
 };
@@ -104,7 +104,7 @@ impl TestCluster {
     async fn begin_resharding(&self, shards: u32) {
         let agent = self.agent();
         let node = agent.node().expect("it runs");
-        wait("the cluster has its version", || node.has_capability(Capability::Resharding)).await;
+        wait("the cluster has its version", || node.active_version().is_some()).await;
 
         let all = agent.members().into_iter().collect();
         let layout = ShardLayout::ungrouped(shards);
@@ -298,7 +298,7 @@ fn lease_moves_to_its_new_home_with_its_owner_and_remaining_time() {
         let target = TestCluster::start(3, 1, epoch).await;
         let agent = target.agent();
         wait("the cluster has its version", || {
-            agent.node().is_ok_and(|node| node.has_capability(Capability::Leases))
+            agent.node().is_ok_and(|node| node.active_version().is_some())
         })
         .await;
         assert!(!agent.may_have_leases().await);

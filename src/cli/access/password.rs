@@ -78,10 +78,7 @@ fn password_in(path: &Path) -> Result<String, String> {
     read_password(BufReader::new(File::open(path).map_err(|error| error.to_string())?))
 }
 
-/// Returns the users who have a password. A cluster with a node of release 0.4.0 has none.
+/// Returns the users who have a password.
 pub(super) async fn users(client: &Client) -> Result<Vec<String>> {
-    match client.list_passwords(ListPasswordsRequest::default()).await {
-        Err(failure) if failure.is_unimplemented() => Ok(Vec::new()),
-        response => Ok(response?.users),
-    }
+    Ok(client.list_passwords(ListPasswordsRequest::default()).await?.users)
 }

@@ -52,7 +52,7 @@ pub(super) struct PrefixFormat {
 }
 
 impl PrefixFormat {
-    /// Requests the cluster's mode if it matters. Release 0.4.0 does not report the mode.
+    /// Requests the cluster's mode if it matters.
     pub(super) async fn of(look: &InspectArgs, is_ascii: bool) -> Self {
         if is_ascii {
             return Self { is_etcd: false };

@@ -126,9 +126,6 @@ impl MetadataPlan {
                 "the node runs an earlier release, which cannot keep credentials revoked; upgrade it first, or add --ignore-revocations".to_owned(),
             )),
             Ok(_) => Ok(plan),
-            Err(failure) if failure.is_unimplemented() => Err(Error::Failed(
-                "the node runs an earlier release, which cannot restore users, revocations or the schedule; upgrade it first".to_owned(),
-            )),
             Err(failure) => Err(failure.into()),
         }
     }

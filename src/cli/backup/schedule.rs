@@ -108,10 +108,6 @@ impl Schedule {
             if self.every.is_some() {
                 print_message("the schedule was changed, but continuous backup was not");
             }
-            if failure.is_unimplemented() {
-                let message = "the node runs an earlier release, which has no continuous backup; upgrade it first";
-                return Err(Error::Failed(message.to_owned()));
-            }
             return Err(failure.into());
         }
 

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use clap::Subcommand;
 use kvstore_core::access::{COMMENT_BYTES_MAX, CertificateId};
-use kvstore_net::Failure;
 use kvstore_net::proto::admin::{
     AllowCertificatesRequest, ListCertificateRulesRequest, ReinstateCertificateRequest,
     RevokeCertificateRequest,
@@ -71,7 +70,7 @@ impl Revoke {
             force: self.force,
         };
         let client = self.look.connection.client();
-        let pending = client.revoke_certificate(request).await.map_err(explain)?.pending;
+        let pending = client.revoke_certificate(request).await?.pending;
 
         warn_pending_nodes(&pending);
         let object = json!({ "id": id, "pending": pending });
@@ -93,7 +92,7 @@ impl Reinstate {
 
         let request = ReinstateCertificateRequest { id: id.to_string() };
         let client = self.look.connection.client();
-        let response = client.reinstate_certificate(request).await.map_err(explain)?;
+        let response = client.reinstate_certificate(request).await?;
         if !response.reinstated {
             return Err(Error::Failed(format!(
                 "certificate {id} is not revoked, so nothing was changed; see `kvstore cert rules`"
@@ -131,7 +130,7 @@ impl Allow {
         request.id = id.map_or_default(String::from);
         request.all = self.all;
         let client = self.look.connection.client();
-        let pending = client.allow_certificates(request).await.map_err(explain)?.pending;
+        let pending = client.allow_certificates(request).await?.pending;
 
         warn_pending_nodes(&pending);
         let text = match id {
@@ -144,7 +143,7 @@ impl Allow {
 
 async fn list(look: &InspectArgs, output: &mut Output) -> Result<()> {
     let request = ListCertificateRulesRequest::default();
-    let rules = look.connection.client().list_certificate_rules(request).await.map_err(explain)?;
+    let rules = look.connection.client().list_certificate_rules(request).await?;
 
     let mut objects = Vec::new();
     for revoked in rules.revoked {
@@ -207,13 +206,4 @@ fn comment(file: Option<&FileCertificate>, note: Option<String>) -> String {
         Some(note) => format!("{name}, {note}"),
         None => name[..name.floor_char_boundary(COMMENT_BYTES_MAX)].to_owned(),
     }
-}
-
-fn explain(failure: Failure) -> Error {
-    if !failure.is_unimplemented() {
-        return failure.into();
-    }
-
-    let message = "rules for single certificates need release 0.6.0; upgrade all nodes, and run `kvstore cluster upgrade`";
-    Error::Failed(message.to_owned())
 }

@@ -70,8 +70,7 @@ pub(super) fn check(state: &GetEncryptionResponse, reported: &[SilentNode]) -> V
 
     for node in state.silent.iter().filter(|node| reported.iter().all(|it| it.id != node.id)) {
         let text = format!("does not report whether it encrypts its data ({})", node.reason);
-        let remedy =
-            "upgrade a release before 0.6.0, which stores plaintext; otherwise run doctor again";
+        let remedy = "run doctor again";
         findings.push(Finding::warn("encryption_unchecked", &[&node.id], text, remedy));
     }
     findings

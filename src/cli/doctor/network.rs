@@ -131,12 +131,12 @@ fn link_finding(ends: [&str; 2], link: &PeerLink, mismatched: &BTreeSet<String>)
 fn silent_finding(SilentNode { id, reason }: &SilentNode, is_running: bool) -> Finding {
     if is_running {
         let text = format!("is reachable, but did not respond to the contacted node: {reason}");
-        let remedy = "check the node's load and links, or upgrade it if it runs an older release";
+        let remedy = "check the node's load and links";
         return Finding::warn("silent", &[id], text, remedy);
     }
 
     let text = format!("does not respond to the other nodes: {reason}");
-    let remedy = "start the node, or upgrade it if it runs an older release";
+    let remedy = "start the node";
     Finding::warn("silent", &[id], text, remedy)
 }
 

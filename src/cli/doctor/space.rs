@@ -29,9 +29,6 @@ const NEAR_PERCENT: u64 = 80;
 const PAGES_MAX: u32 = 20;
 const PAGE_TENANTS: u32 = 10_000;
 
-/// The cluster version that added quotas.
-const QUOTAS_VERSION: u32 = 6;
-
 /// Timeout for listing the quotas, which needs a meta quorum and must not delay the report of an
 /// outage. The tenants have the client's timeout, because a page can be large.
 const QUOTAS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,14 +87,7 @@ impl LargestFolders {
 }
 
 /// Returns findings for the readable tenants that are near or at their quotas.
-pub(super) async fn check_tenants(
-    client: &Client,
-    cluster_version: u32,
-    nodes: &[&str],
-) -> Vec<Finding> {
-    if cluster_version < QUOTAS_VERSION {
-        return Vec::new();
-    }
+pub(super) async fn check_tenants(client: &Client, nodes: &[&str]) -> Vec<Finding> {
     match timeout(QUOTAS_TIMEOUT, client.list_quotas(ListQuotasRequest::default())).await {
         Ok(Ok(listed)) if listed.quotas.is_empty() => return Vec::new(),
         Ok(Ok(_)) => {}
@@ -211,16 +201,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn unresponsive_cluster_is_reported_early_unless_its_version_has_no_quotas() {
+    async fn unresponsive_cluster_is_reported_early() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let client = Client::new([url.parse::<Endpoint>().expect("a URL")], Client::TIMEOUT);
         let started = Instant::now();
 
-        assert!(check_tenants(&client, QUOTAS_VERSION - 1, &["n1"]).await.is_empty());
-        assert_eq!(started.elapsed(), Duration::ZERO);
-
-        let findings = check_tenants(&client, QUOTAS_VERSION, &["n1"]).await;
+        let findings = check_tenants(&client, &["n1"]).await;
         let names: Vec<_> = findings.iter().map(|finding| finding.name.as_str()).collect();
         assert_eq!(names, ["tenants_unchecked"]);
         assert!(started.elapsed() < Client::TIMEOUT);

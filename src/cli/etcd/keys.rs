@@ -111,7 +111,7 @@ impl Command {
                 "the cluster is not in etcd mode; use the ordinary commands, such as `kvstore get`"
             }
             Err(failure) if failure.code == Code::Unimplemented => {
-                "the endpoint does not support this command; use the gRPC port of a node with release 0.5.0 or later"
+                "the endpoint does not support this command; use the gRPC port of a node"
             }
             Err(failure) => return Err(failure.into()),
         };

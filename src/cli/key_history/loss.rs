@@ -34,10 +34,8 @@ impl VersionLoss {
 
         match preview.await {
             Ok(preview) => Ok(Self { preview }),
-            // Lower limits need neither a running shard nor cluster version 7, which counting needs.
-            Err(failure) if failure.is_unsupported() || is_outage(&failure) => {
-                Ok(Self { preview: Preview::default() })
-            }
+            // Unlike counting, lower limits need no running shard.
+            Err(failure) if is_outage(&failure) => Ok(Self { preview: Preview::default() }),
             Err(failure) => Err(failure.into()),
         }
     }

@@ -1,7 +1,7 @@
 //! `rollback --prefix`: prints a plan, asks for confirmation, and applies exactly that plan.
 
 use kvstore_backup::points::format_time;
-use kvstore_net::proto::v1::{GetRingRequest, PlanRollbackRequest, RollbackStep};
+use kvstore_net::proto::v1::{PlanRollbackRequest, RollbackStep};
 use kvstore_net::{Client, RollbackPlan};
 use kvstore_storage::util::time::{Clock as _, SystemClock};
 use kvstore_tools::error::{Error, Result};
@@ -13,9 +13,6 @@ use super::{Rollback, difference, scope, versions};
 
 /// The number of steps that are printed with their differences.
 const DIFFERENCES_MAX: usize = 20;
-
-/// The cluster version from which the steps of a plan have their TTLs.
-const PLAN_TTL_VERSION: u32 = 7;
 
 pub(super) async fn run(
     options: &Rollback,
@@ -88,15 +85,13 @@ pub(super) async fn run(
 }
 
 async fn print_plan(client: &Client, plan: &RollbackPlan, output: &mut Output) -> Result<()> {
-    let has_ttls = client.get_ring(GetRingRequest {}).await?.cluster_version >= PLAN_TTL_VERSION;
     for (index, step) in plan.steps().enumerate() {
         let versions = match (step.if_version(), step.to_version()) {
             (version, 0) | (0, version) => format!("version {version}"),
             (from, to) if from == to => format!("the lifetime of version {to}"),
             (from, to) => format!("version {to} in place of {from}"),
         };
-        let ttl =
-            (has_ttls && step.to_version() > 0).then(|| format!(", {}", lifetime(step.ttl())));
+        let ttl = (step.to_version() > 0).then(|| format!(", {}", lifetime(step.ttl())));
         let ttl = ttl.unwrap_or_default();
         output.line(&format!(
             "{} {} ({versions}{ttl})",

@@ -126,8 +126,7 @@ async fn has_versions(client: &Client, mut request: ListVersionsRequest) -> Resu
         Ok(preview) => Ok(preview.found),
         // No policy covers the keys, or a folder's name is longer than any key.
         Err(failure)
-            if !failure.is_unsupported()
-                && matches!(failure.code, Code::FailedPrecondition | Code::InvalidArgument) =>
+            if matches!(failure.code, Code::FailedPrecondition | Code::InvalidArgument) =>
         {
             Ok(false)
         }

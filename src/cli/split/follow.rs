@@ -115,7 +115,7 @@ async fn read_progress(
     let health = cluster_health(client).await?;
     let reported = health.resharding.filter(|it| Some(it.shards) == request.shards);
 
-    // Below cluster version 5, most nodes have only the estimate in the listing of the initial shard.
+    // Without a report from the coordinator, the listing of the initial shard has an estimate.
     let needs_estimate = match health.shards {
         0 => true,
         1 => reported.as_ref().is_some_and(|it| it.progress.is_none()),

@@ -60,7 +60,6 @@ fn shard_table(prediction: &PredictSplitResponse) -> Vec<String> {
     lines
 }
 
-/// Returns no lines for releases up to 0.4.0, which do not report the disk needs.
 fn disk_table(disks: &[SplitDiskSpace]) -> Vec<String> {
     let Some(longest) = disks.iter().map(|disk| disk.node.len()).max() else { return Vec::new() };
     let width = longest.max("NODE".len());

@@ -66,7 +66,7 @@ pub struct PurgeRecord {
     pub expires_ms: u64,
 }
 
-/// What a reader needs to interpret the times of the history. Empty below cluster version 7.
+/// What a reader needs to interpret the times of the history. Empty until the first epoch begins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeRecords {
     /// In ascending order.

@@ -11,7 +11,7 @@ use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::limits::IndexLimit;
-use super::{Capability, KeyGroups, KeyPattern};
+use super::{KeyGroups, KeyPattern};
 
 /// Maximum number of indexes in a cluster.
 pub const INDEXES_MAX: usize = 64;
@@ -238,16 +238,15 @@ impl IndexDefinition {
         self.pattern.as_ref()
     }
 
-    /// Returns the latest capability that a node needs to decode the definition.
-    pub fn capability(&self) -> Capability {
-        if self.pattern.is_some() {
-            Capability::KeyPatterns
-        } else if self.fields.iter().any(|field| field.collation() == Collation::Time) {
-            Capability::TimeFields
+    /// Returns the first cluster version whose nodes can decode the definition. Node copies record it.
+    pub fn format_version(&self) -> u32 {
+        let has_times = self.fields.iter().any(|field| field.collation() == Collation::Time);
+        if self.pattern.is_some() || has_times {
+            6
         } else if self.fields.iter().all(Field::is_plain) {
-            Capability::Indexes
+            4
         } else {
-            Capability::FieldExpressions
+            5
         }
     }
 }

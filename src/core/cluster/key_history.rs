@@ -28,7 +28,7 @@ const HAS_TIME_RECORDS: u64 = 128;
 pub struct HistoryPolicy {
     /// The catalog generation that created the policy, so an id is never reused.
     pub id: u64,
-    /// The covered keys. A pattern needs cluster version 7.
+    /// The covered keys.
     #[serde(flatten)]
     pub scope: KeyScope,
     /// The number of versions that each key keeps, including the newest.
@@ -39,7 +39,7 @@ pub struct HistoryPolicy {
     /// finished the backfill.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_since: Option<u64>,
-    /// Lower limits that wait for the end of a grace period. Needs cluster version 7.
+    /// Lower limits that wait for the end of a grace period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<PendingLimits>,
 }

@@ -30,8 +30,8 @@ impl ShardLayout {
 
     /// Describes what a split into this layout changes, for the log and the command line.
     pub fn split_effects(self) -> [&'static str; 5] {
-        const REVERSIBLE: &str = "from cluster version 5, `kvstore cluster split --shards N` changes the count again, at the cost of another copy of all data";
-        const COST: &str = "all data is on disk twice until the split ends; below cluster version 6, watches are reset once";
+        const REVERSIBLE: &str = "`kvstore cluster split --shards N` changes the count again, at the cost of another copy of all data";
+        const COST: &str = "all data is on disk twice until the split ends";
 
         if self.shards == 1 {
             return [

@@ -47,7 +47,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-pub use self::features::{Capability, Release, VersionGate};
+pub use self::features::{Capability, OLDEST_VERSION, Release, VersionGate};
 pub use self::indexes::{
     INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition, IndexLimit,
 };

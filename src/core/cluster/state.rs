@@ -155,22 +155,22 @@ pub struct ClusterState {
     /// The backup schedule and its status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupPlan>,
-    /// The backup that a node is running, and the last failure. Unused below cluster version 3.
+    /// The backup that a node is running, and the last failure.
     #[serde(default, skip_serializing_if = "BackupJobs::is_unused")]
     backup_jobs: BackupJobs,
-    /// The settings of continuous backup. `None` below cluster version 4.
+    /// The settings of continuous backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     continuous_backup: Option<ContinuousBackup>,
     /// Pending replacements: maps a node that has yet to join to the node that it will replace.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replacements: BTreeMap<NodeName, NodeName>,
-    /// The members in maintenance mode. Empty below cluster version 4.
+    /// The members in maintenance mode.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     cordons: BTreeSet<NodeName>,
-    /// The zones for leaders, best first. Empty below cluster version 7.
+    /// The zones for leaders, best first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     leader_zones: Vec<Zone>,
-    /// The last consistency check of each group. Empty below cluster version 3.
+    /// The last consistency check of each group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     checks: BTreeMap<u32, CheckRecord>,
     /// The key group rule, which is set when the shards are created.
@@ -185,28 +185,28 @@ pub struct ClusterState {
     /// The memory of the nodes that have less than the default, in bytes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     node_memory: BTreeMap<NodeName, usize>,
-    /// The last cancelled split. `None` below cluster version 4.
+    /// The last cancelled split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     split_cancellation: Option<SplitCancellation>,
-    /// The latest postponement of the automatic split. `None` below cluster version 4.
+    /// The latest postponement of the automatic split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     split_postponement: Option<SplitPostponement>,
-    /// The generations, and the running resharding. Unused below cluster version 5.
+    /// The generations, and the running resharding.
     #[serde(default, skip_serializing_if = "Resharding::is_unused")]
     resharding: Resharding,
     /// Set if the cluster was created in etcd mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     etcd: Option<EtcdMode>,
-    /// The secondary indexes. Unused below cluster version 4.
+    /// The secondary indexes.
     #[serde(default, skip_serializing_if = "IndexCatalog::is_unused")]
     indexes: IndexCatalog,
-    /// The history policies. Unused below cluster version 6.
+    /// The history policies.
     #[serde(default, skip_serializing_if = "HistoryCatalog::is_unused")]
     key_history: HistoryCatalog,
     /// For each policy that is not ready, the ids of the shards that have finished its backfill.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     history_backfills: BTreeMap<u64, BTreeSet<u32>>,
-    /// The quotas. Unused below cluster version 6.
+    /// The quotas.
     #[serde(default, skip_serializing_if = "QuotaCatalog::is_unused")]
     quotas: QuotaCatalog,
     last_replica: ReplicaNumber,

@@ -65,7 +65,7 @@ impl<'a> AttributionFields<'a> {
     }
 }
 
-/// Encoded [`AttributionFields`]. Cheap to clone. Needs cluster version 6.
+/// Encoded [`AttributionFields`]. Cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Attribution(Bytes);
 

@@ -13,7 +13,7 @@ pub struct DetailedStep {
     /// What a Prepare has found out about full tenants. The Commit must carry these findings.
     pub findings: QuotaFindings,
     /// For a Prepare, the earliest history time that the transaction may get. For a Commit or a
-    /// Settle, the time of the committed transaction. Needs cluster version 7.
+    /// Settle, the time of the committed transaction.
     pub time: Option<Timestamp>,
 }
 

@@ -1,5 +1,4 @@
-//! The commands that define and build a shard's secondary indexes. They need `Capability::Indexes`,
-//! and are idempotent.
+//! The commands that define and build a shard's secondary indexes. They are idempotent.
 //!
 //! | command | tag (1), then |
 //! |---|---|

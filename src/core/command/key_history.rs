@@ -1,4 +1,4 @@
-//! The commands that maintain a shard's key history. They need `Capability::KeyHistory`.
+//! The commands that maintain a shard's key history.
 //!
 //! | command | tag (1), then |
 //! |---|---|
@@ -47,7 +47,7 @@ pub enum KeyHistoryCommand {
         key: Key,
     },
     /// As `Purge`, for many keys. The shard may stop before the end of the list, which
-    /// `Outcome::PurgedKeys` reports. Needs cluster version 7.
+    /// `Outcome::PurgedKeys` reports.
     PurgeKeys {
         /// The keys.
         keys: Vec<Key>,
@@ -55,7 +55,7 @@ pub enum KeyHistoryCommand {
         removed_by: Timestamp,
     },
     /// Reports the current history time to the shard's history clock, even in a closed shard. The
-    /// outcome is `Outcome::HistoryTime`. Needs cluster version 7.
+    /// outcome is `Outcome::HistoryTime`.
     AdvanceClock(Timestamp),
 }
 

@@ -1,4 +1,4 @@
-//! The commands that grant, renew and end leases, and their outcomes. They need `Capability::Leases`.
+//! The commands that grant, renew and end leases, and their outcomes.
 //!
 //! A lease is stored in one shard, its **home** ([`lease_hash`]). Its keys can be in any shard.
 //!

@@ -1,5 +1,5 @@
 //! Carries a user's write permissions in a command, so that the state machine can compare them with
-//! the keys of a lease in the same step in which it uses the lease. Needs `Capability::LeaseScopes`.
+//! the keys of a lease in the same step in which it uses the lease.
 //!
 //! The released [`LeaseUser`] cannot gain a variant, so the scope follows the principal in
 //! [`LeaseUser::Named`]: a NUL character, which no principal contains, and a JSON array of prefixes.

@@ -196,7 +196,7 @@ pub enum Change {
     /// Executes a single-shard transaction.
     Txn(Box<Txn>),
     /// Executes a two-phase commit step of a cross-shard transaction. Only a Commit can have
-    /// quota findings, which are those of the participants, and need cluster version 6.
+    /// quota findings, which are those of the participants.
     TxnStep(Box<TxnStep>, Option<Box<QuotaFindings>>),
     /// Only advances the shard's clock, so that keys expire even when there are no writes.
     Tick,
@@ -211,17 +211,17 @@ pub enum Change {
         /// Identifies the check.
         id: u64,
     },
-    /// Changes leases. Needs cluster version 3.
+    /// Changes leases.
     Lease(LeaseCommand),
-    /// Runs a command of etcd mode. Needs cluster version 4.
+    /// Runs a command of etcd mode.
     Etcd(Box<EtcdCommand>),
-    /// Defines or builds secondary indexes. Needs cluster version 4.
+    /// Defines or builds secondary indexes.
     Index(Box<IndexCommand>),
-    /// Executes a step of a resharding with several sources. Needs cluster version 5.
+    /// Executes a step of a resharding with several sources.
     Reshard(Reshard),
-    /// Maintains the past versions of keys. Needs cluster version 6.
+    /// Maintains the past versions of keys.
     KeyHistory(Box<KeyHistoryCommand>),
-    /// Maintains the quotas. Needs cluster version 6.
+    /// Maintains the quotas.
     Quota(Box<QuotaCommand>),
 }
 

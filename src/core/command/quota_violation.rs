@@ -4,8 +4,6 @@
 //! |---|---|
 //! | violation | quota and tenant (slices), flags (1): bit 0 the key limit, bit 1 history; the limit, the usage, and with bit 1 the history's bytes (varints) |
 //! | findings of a branch | flags (1); with bit 0 an operation's position (varint) and its violation; with bit 1 the number of balances, each: a violation and the growth (8) |
-//!
-//! Both bits 1 need cluster version 7.
 
 use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 

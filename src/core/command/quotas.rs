@@ -1,4 +1,4 @@
-//! The commands that maintain a shard's quotas. They need `Capability::Quotas`.
+//! The commands that maintain a shard's quotas.
 //!
 //! | command | tag (1), then |
 //! |---|---|

@@ -62,8 +62,7 @@ pub enum Split {
     },
 }
 
-/// The steps that a restore never uses. `Drain` and `Rows` need cluster version 5, and the other
-/// steps need version 6.
+/// The steps that a restore never uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reshard {
     /// A source rejects new Prepare steps, so that it can close without any lock. It serves all

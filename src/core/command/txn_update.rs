@@ -1,4 +1,4 @@
-//! Transaction operations that edit a document or its lifetime. They need cluster version 3.
+//! Transaction operations that edit a document or its lifetime.
 //!
 //! # Encoding
 //!

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::cluster::NodeName;
 use kvstore_net::proto::admin::{NodeHealth, PeerLink};
 
 use super::Node;
@@ -70,12 +70,8 @@ impl Node {
         self.links().into_iter().map(describe).collect()
     }
 
-    /// Returns the links of each peer that responds. Empty below cluster version 5.
+    /// Returns the links of each peer that responds.
     pub async fn collect_links(&self) -> BTreeMap<String, Vec<PeerLink>> {
-        if !self.meta.state().is_some_and(|state| state.has_capability(Capability::LinkHealth)) {
-            return BTreeMap::new();
-        }
-
         let mut peers = self.links();
         peers.retain(|_, link| link.state != LinkState::Down);
         let reports = peers.into_iter().map(|(peer, link)| async move {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_net::peers::transport::Lane;
 use tokio::time::{Instant, sleep};
 
@@ -54,9 +53,7 @@ impl Node {
     }
 
     fn send_disk_full_notices(&self) {
-        let state =
-            self.meta.state().filter(|state| state.has_capability(Capability::DiskFullNotices));
-        let Some(state) = state else { return };
+        let Some(state) = self.meta.state() else { return };
         let settings = &self.settings;
         let envelope = Envelope::of_caller(settings.cluster, GroupId::META);
         for node in state.members.keys().filter(|node| **node != settings.node) {

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore_core::access::{Access, Document, Freshness};
-use kvstore_core::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
+use kvstore_core::cluster::{ClusterState, TransitionError};
 use kvstore_core::command::{Change, Command, Outcome};
 use kvstore_core::error::{Error, Kind, Reason, Result};
 use kvstore_core::types::{Key, RequestId, Value, Version};
@@ -50,8 +50,6 @@ pub const CHANGE_TIMEOUTS: u32 = 8;
 pub enum KeyHistoryUse {
     /// The node has no cluster state yet.
     Unknown,
-    /// The cluster version is too low.
-    Unsupported,
     /// There is no policy.
     Unused,
     /// There is at least one policy.
@@ -59,16 +57,10 @@ pub enum KeyHistoryUse {
 }
 
 impl KeyHistoryUse {
-    const ALL: [Self; 4] = [Self::Unknown, Self::Unsupported, Self::Unused, Self::Used];
+    const ALL: [Self; 3] = [Self::Unknown, Self::Unused, Self::Used];
 
     fn of(state: &ClusterState) -> Self {
-        if !state.has_capability(Capability::KeyHistory) {
-            Self::Unsupported
-        } else if state.key_history().policies.is_empty() {
-            Self::Unused
-        } else {
-            Self::Used
-        }
+        if state.key_history().policies.is_empty() { Self::Unused } else { Self::Used }
     }
 }
 

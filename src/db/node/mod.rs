@@ -27,6 +27,7 @@
 //! | the change logs of earlier layouts | `retired_logs/` |
 //! | sampling requests to choose the shard count | `request_mix` |
 //! | adopting data that was written without Raft | `takeover` |
+//! | migrating a cluster from a version below 7 | `migration` |
 //! | recovery after permanent loss of quorum | `recovery` |
 //!
 //! # Invariants
@@ -63,6 +64,7 @@ mod log_retention;
 mod maintenance;
 mod memory;
 pub mod meta;
+mod migration;
 mod pause_budget;
 mod peer_rpc;
 pub(crate) mod quotas;
@@ -122,7 +124,7 @@ use self::failover::Failover;
 use self::health::LinkMonitor;
 pub use self::inbound::{Inbound, PeerHandlers};
 pub use self::meta::{KeyHistoryUse, Meta};
-pub(crate) use self::pause_budget::PauseBudget;
+use self::migration::Migration;
 pub use self::quotas::TenantCounts;
 use self::quotas::Watchlist;
 pub use self::recovery::{Recovery, SurvivingNode};
@@ -187,6 +189,8 @@ pub struct NodeOptions {
     pub origin: Origin,
     /// True if the node is standalone, according to its data directory.
     pub is_alone: bool,
+    /// True if the data directory has a cluster version that is too old to serve (`migration`).
+    pub awaits_migration: bool,
     /// The write-ahead log that all groups share.
     pub log: Arc<LogStore>,
     /// The engines of all groups.
@@ -252,6 +256,7 @@ pub struct Node {
     /// True once the data directory records etcd mode, so that the next start also knows the mode
     /// before it opens a replica.
     has_entered_etcd_mode: AtomicBool,
+    migration: Migration,
     bootstrap: Option<Bootstrap>,
 }
 
@@ -499,6 +504,7 @@ impl Node {
                 directory,
                 is_standalone: AtomicBool::new(options.is_alone),
                 has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
+                migration: Migration::new(options.awaits_migration),
                 bootstrap: founding,
             });
 

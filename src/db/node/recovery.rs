@@ -74,6 +74,15 @@ impl SurvivingNode {
         })?;
         Ok(Self { node, remains: StoredReplicas::open(fs, engines, log, held)? })
     }
+
+    /// Returns the last cluster state that the node has stored.
+    ///
+    /// # Errors
+    ///
+    /// As [`Recovery::plan`].
+    pub fn cluster_state(self) -> Result<ClusterState> {
+        metadata(&mut [self]).map(|(state, _)| state)
+    }
 }
 
 impl Recovery {

@@ -35,8 +35,8 @@ use crate::raft::types::{GroupId, ReplicaId};
 /// Interval between reconciliation passes while the cluster state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between reconciliation passes while a group awaits bootstrap, or an erased replica
-/// still has readers.
+/// Interval between reconciliation passes while a group awaits bootstrap, an erased replica still
+/// has readers, or the node awaits a migration.
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The initial voters, state and users of a cluster that this node bootstraps.
@@ -91,8 +91,21 @@ impl Node {
         }
         blocking(|| ReplicaState::remove_others(&*self.environment, &held))?;
 
+        match held.get(&GroupId::META) {
+            Some(meta) if self.awaits_migration() => {
+                self.open_unless_corrupt(GroupId::META, *meta).await
+            }
+            _ => self.open_held_replicas().await,
+        }
+    }
+
+    /// Opens the replicas that the replica table lists, unless they are open or corrupt.
+    pub(super) async fn open_held_replicas(&self) -> Result<()> {
+        let held = self.table.lock().held();
         for (group, replica) in held {
-            self.open_unless_corrupt(group, replica).await?;
+            if self.replica(group).is_none() && !self.does_without(group) {
+                self.open_unless_corrupt(group, replica).await?;
+            }
         }
         Ok(())
     }
@@ -186,7 +199,8 @@ impl Node {
             }
             work.failed = failed;
 
-            let busy = !work.new_since.is_empty()
+            let busy = self.awaits_migration()
+                || !work.new_since.is_empty()
                 || !work.leftovers.is_empty()
                 || !work.retired_since.is_empty();
             let pause = if busy { BUSY_INTERVAL } else { POLL_INTERVAL };
@@ -204,6 +218,9 @@ impl Node {
         self.remove_leftovers(work);
         let Some(state) = self.meta.state() else { return Ok(()) };
         self.reconcile_mode(&state).await?;
+        if self.awaits_migration() {
+            return Box::pin(self.migrate(&state)).await;
+        }
 
         // A restarted replica may become leader before the node knows the cluster state, so the data
         // directory must record etcd mode before the replica exists.

@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::cluster::{OLDEST_VERSION, VersionGate as _};
 use kvstore_storage::util::fs::{FileSystem, read_sealed, write_sealed};
 use kvstore_storage::util::time::Timestamp;
 use parking_lot::Mutex;
@@ -77,17 +77,15 @@ pub(super) struct SavedClocks {
 struct ClockFile {
     version: u32,
     cluster: Uuid,
-    /// True if the cluster version allows [`Capability::ClockSync`]. Saved here because shards may
-    /// elect their leaders before the node has loaded the cluster state.
+    /// Always written as true, like the two flags below, because release 0.7.0 reads them after a
+    /// rollback.
     peers_can_sync: bool,
-    /// The cluster version, which selects the entry rules. Saved for the same reason.
+    /// The cluster version, which selects the entry rules. Saved here because shards may elect their
+    /// leaders before the node has loaded the cluster state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_version: Option<u32>,
-    /// True from cluster version 4. Releases up to 0.7.0 have this flag and the next in place of
-    /// `cluster_version`, and read them after a rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_version_4_rules: bool,
-    /// True from cluster version 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_version_5_rules: bool,
     /// The wall clock's time when `shards` were read.
@@ -202,16 +200,6 @@ impl ClockFile {
         u64::try_from(i128::from(saved.guess) + downtime).ok().map(Timestamp::from_millis)
     }
 
-    /// Returns the highest cluster version that this file proves.
-    fn rules_version(&self) -> u32 {
-        let flagged = match (self.has_version_5_rules, self.has_version_4_rules) {
-            (true, _) => 5,
-            (false, true) => 4,
-            (false, false) => 0,
-        };
-        self.cluster_version.unwrap_or(flagged)
-    }
-
     /// True if this file need not replace the `saved` file. Offsets may differ by `tolerance`.
     fn is_close_to(&self, saved: &Self, tolerance: Duration) -> bool {
         let is_close = |(new, old): (&SavedClock, &SavedClock)| {
@@ -221,8 +209,7 @@ impl ClockFile {
             let is_synced_again = new.sync != old.sync && new.sync.is_some_and(|it| it.is_certain);
             change <= tolerance.as_millis() && !is_synced_again
         };
-        self.peers_can_sync == saved.peers_can_sync
-            && self.rules_version() == saved.rules_version()
+        self.cluster_version == saved.cluster_version
             && self.setback().is_lower_bound == saved.setback().is_lower_bound
             && self.setback().duration().abs_diff(saved.setback().duration()) <= tolerance
             && self.shards.keys().eq(saved.shards.keys())
@@ -273,16 +260,13 @@ impl Node {
             epoch: saved.sync.unwrap_or_default().epoch,
         });
         state.clock().recover(machine.steady(), saved, self.settings.election_timeout / 2);
-        state
-            .clock()
-            .set_peers_can_sync(file.peers_can_sync || self.has_capability(Capability::ClockSync));
     }
 
     /// Returns the cluster version whose rules new entries may use, even before a restarted node
     /// has loaded the cluster state.
     pub(super) fn rules_version(&self) -> u32 {
-        let active = self.active_version().unwrap_or(0);
-        active.max(self.saved_clocks.lock().file.rules_version())
+        let saved = self.saved_clocks.lock().file.cluster_version;
+        self.active_version().max(saved).unwrap_or(0).max(OLDEST_VERSION)
     }
 
     /// Keeps the file current until the node stops.
@@ -309,16 +293,18 @@ impl Node {
 
     /// Writes the file if it is outdated or the node `is_stopping`. Returns false if that fails.
     pub fn save_clocks(&self, is_stopping: bool) -> bool {
+        // The file must keep the clocks of the shards that are not open yet.
+        if self.awaits_migration() {
+            return true;
+        }
+
         let machine = &self.settings.clock;
         let replicas = self.replicas();
-        let peers_can_sync = self.has_capability(Capability::ClockSync)
-            || self.saved_clocks.lock().file.peers_can_sync;
 
         let mut shards = BTreeMap::new();
         for replica in &replicas {
             let clock = replica.state().clock();
             let now = replica.now();
-            clock.set_peers_can_sync(peers_can_sync);
             if now != Timestamp::BEGINNING {
                 let term = replica.vote_term();
                 let at = machine.steady();
@@ -331,14 +317,13 @@ impl Node {
 
         let at = machine.steady();
         let wall = machine.now();
-        let rules_version = self.rules_version();
         let current = ClockFile {
             version: VERSION,
             cluster: self.settings.cluster,
-            peers_can_sync,
-            cluster_version: Some(rules_version),
-            has_version_4_rules: rules_version >= 4,
-            has_version_5_rules: rules_version >= 5,
+            peers_can_sync: true,
+            cluster_version: Some(self.rules_version()),
+            has_version_4_rules: true,
+            has_version_5_rules: true,
             wall: wall.as_millis(),
             setback: Some(self.saved_clocks.lock().tracker.measure(at, wall)),
             shards,

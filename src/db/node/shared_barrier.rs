@@ -16,24 +16,15 @@
 //! * The gate's leader delays a request until its budget allows a pause, and then admits all
 //!   waiting requests together. The gate is paused first, so pacing the gate paces every shard.
 //! * Other leaders never delay a request. They reject a snapshot with OVERLOADED if their budget's
-//!   limit is exceeded, for example because a coordinator of release 0.2.0 bypasses the gate.
-//!
-//! # Mixed clusters
-//!
-//! In release 0.2.0, a write barrier cannot be shared, so two coordinators could each hold a
-//! barrier that the other needs. While the cluster version still allows 0.2.0 nodes, only one
-//! snapshot or backup at a time may pause shard 0. This prevents the deadlock among all
-//! coordinators that pause shard 0 first.
+//!   limit is exceeded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use kvstore_core::error::{Error, Reason, Result};
 use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use uuid::Uuid;
@@ -66,10 +57,6 @@ pub enum Admission {
 #[derive(Default)]
 pub struct SharedBarrier {
     state: Mutex<BarrierState>,
-    /// Lets only one snapshot or backup at a time pause shard 0 while the cluster may contain nodes
-    /// of release 0.2.0.
-    turn: Arc<tokio::sync::Mutex<()>>,
-    is_mixed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -87,11 +74,9 @@ struct BarrierState {
     budget: PauseBudget,
 }
 
-type Turn = Option<OwnedMutexGuard<()>>;
-
 struct Pause {
     since: Instant,
-    holders: BTreeMap<Uuid, Turn>,
+    holders: BTreeSet<Uuid>,
     /// The write barrier; `None` until it has been raised.
     barrier: Option<WriteBarrier>,
     /// Wakes the waiting requests: this token is cancelled once writes are blocked, or when the
@@ -121,7 +106,7 @@ pub async fn pause_writes(
     let paused = routes.iter().zip(terms).map(async |(route, term)| {
         let barrier = route.barrier();
         barrier.state.lock().waiting.insert(id);
-        let turn = barrier.wait_for_admission(route, admission, deadline).await?;
+        barrier.wait_for_admission(route, admission, deadline).await?;
 
         // Fail if leadership changed during the wait, because the coordinator may already hold a
         // write barrier for this shard on the other leader.
@@ -129,7 +114,7 @@ pub async fn pause_writes(
             return Err(not_led(route.id()));
         }
 
-        let settled = barrier.join(route, id, turn)?;
+        let settled = barrier.join(route, id)?;
         if timeout_at(deadline, settled.cancelled()).await.is_ok() && barrier.is_held_by(id) {
             return Ok(());
         }
@@ -144,7 +129,7 @@ pub async fn pause_writes(
 impl SharedBarrier {
     /// True if writes are blocked and the snapshot or backup `id` is a holder of the barrier.
     pub fn is_held_by(&self, id: Uuid) -> bool {
-        let is_held = |pause: &Pause| pause.barrier.is_some() && pause.holders.contains_key(&id);
+        let is_held = |pause: &Pause| pause.barrier.is_some() && pause.holders.contains(&id);
         self.state.lock().pause.as_ref().is_some_and(is_held)
     }
 
@@ -155,23 +140,12 @@ impl SharedBarrier {
         let mut state = self.state.lock();
         state.waiting.remove(&id);
         let Some(pause) = &mut state.pause else { return false };
-        let was_held = pause.holders.remove(&id).is_some()
+        let was_held = pause.holders.remove(&id)
             && pause.barrier.as_ref().is_some_and(WriteBarrier::still_leads);
         if pause.holders.is_empty() {
             state.end_pause();
         }
         was_held
-    }
-
-    /// True if the cluster may contain nodes of release 0.2.0, which cannot share a write barrier
-    /// between snapshots or backups.
-    pub fn is_mixed(&self) -> bool {
-        self.is_mixed.load(Ordering::Relaxed)
-    }
-
-    /// Sets [`Self::is_mixed`]. An outdated value can cause timeouts, but no inconsistency.
-    pub(super) fn set_mixed(&self, is_mixed: bool) {
-        self.is_mixed.store(is_mixed, Ordering::Relaxed);
     }
 
     #[cfg(any(test, feature = "simulation"))]
@@ -184,27 +158,21 @@ impl SharedBarrier {
         route: &ShardRoute,
         admission: Admission,
         deadline: Instant,
-    ) -> Result<Turn> {
+    ) -> Result<()> {
         match admission {
-            Admission::Force => Ok(None),
+            Admission::Force => Ok(()),
             Admission::Reject => {
                 let state = self.state.lock();
                 let wait = state.budget.limit_wait(Instant::now());
                 let may_pause = wait.is_zero() || state.pause.is_some();
-                if may_pause { Ok(None) } else { Err(over_budget(route, wait)) }
+                if may_pause { Ok(()) } else { Err(over_budget(route, wait)) }
             }
             Admission::Wait => {
-                let mut turn = None;
-                if self.is_mixed() {
-                    let locked = timeout_at(deadline, Arc::clone(&self.turn).lock_owned()).await;
-                    turn = Some(locked.map_err(|_| over_budget(route, COOLDOWN_MAX))?);
-                }
-
                 let arrived = Instant::now();
                 loop {
                     let wait = self.state.lock().gate_wait(arrived);
                     if wait.is_zero() {
-                        return Ok(turn);
+                        return Ok(());
                     }
                     if Instant::now() + wait >= deadline {
                         // Suggest that the caller retry after half of the rate limiter's delay. A
@@ -220,20 +188,20 @@ impl SharedBarrier {
 
     /// Adds the snapshot or backup `id` to the current write pause, or begins a new pause. Returns
     /// a token that is cancelled once writes are blocked or the pause ends.
-    fn join(&self, route: &Arc<ShardRoute>, id: Uuid, turn: Turn) -> Result<CancellationToken> {
+    fn join(&self, route: &Arc<ShardRoute>, id: Uuid) -> Result<CancellationToken> {
         let mut state = self.state.lock();
         let barrier = state.pause.as_ref().and_then(|pause| pause.barrier.as_ref());
         if barrier.is_some_and(|barrier| !barrier.still_leads()) {
             state.end_pause();
         }
 
-        let is_holder = state.pause.as_ref().is_some_and(|pause| pause.holders.contains_key(&id));
+        let is_holder = state.pause.as_ref().is_some_and(|pause| pause.holders.contains(&id));
         if !(state.waiting.remove(&id) || is_holder) || state.interrupted.contains(&id) {
             return Err(not_paused(route));
         }
 
         if let Some(pause) = &mut state.pause {
-            pause.holders.entry(id).or_insert(turn);
+            pause.holders.insert(id);
             return Ok(pause.settled.clone());
         }
 
@@ -243,7 +211,7 @@ impl SharedBarrier {
         state.pauses += 1;
         state.pause = Some(Pause {
             since,
-            holders: BTreeMap::from([(id, turn)]),
+            holders: BTreeSet::from([id]),
             barrier: None,
             settled: settled.clone(),
             _ended: ended.clone().drop_guard(),
@@ -286,7 +254,7 @@ impl BarrierState {
         let Some(pause) = self.pause.take() else { return };
         self.budget.charge(pause.since, Instant::now());
         if !pause.holders.is_empty() {
-            self.interrupted = pause.holders.into_keys().collect();
+            self.interrupted = pause.holders;
         }
     }
 }

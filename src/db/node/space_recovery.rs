@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
+use kvstore_core::cluster::ClusterState;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use kvstore_net::peers::transport::Lane;
@@ -46,8 +46,7 @@ impl Node {
         let mut was_blocked = false;
         loop {
             sleep(POLL_INTERVAL).await;
-            let state = self.meta.state().filter(|it| it.has_capability(Capability::NodeHealth));
-            let Some(state) = state else { continue };
+            let Some(state) = self.meta.state() else { continue };
             let mut blocked = self.replicas();
             blocked.retain(|it| it.is_blocked_by_space() && it.voters().contains(&it.id()));
             if !std::mem::replace(&mut was_blocked, !blocked.is_empty()) {

@@ -3,8 +3,7 @@
 //!
 //! The node sends each peer a [`Request::Ask`](crate::raft::message::Request) that consists of the
 //! byte [`QUESTION`] and the version of the users document as a varint. The peer echoes these bytes
-//! once it has applied that version. A release without user support responds with something else,
-//! or not at all.
+//! once it has applied that version.
 //!
 //! A node that is down or partitioned misses the change. Each node therefore confirms its copy of
 //! the users with a linearizable read at intervals, and trusts the copy only for
@@ -17,8 +16,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use kvstore_core::access::Document;
-use kvstore_core::cluster::{NodeName, TransitionError, list};
-use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::cluster::{NodeName, TransitionError};
+use kvstore_core::error::Result;
 use kvstore_storage::util::coding::{Cursor, put_varint};
 use tokio::time::{Instant, sleep};
 
@@ -34,9 +33,6 @@ const QUESTION: u8 = AskKind::Users as u8;
 /// How long to wait for peers to apply a change. Shorter than the clients' timeout of 5 seconds.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long to wait for a peer to report whether its release supports user accounts.
-const KNOWN_WITHIN: Duration = Duration::from_secs(1);
-
 /// How long to wait for a degraded peer, which serves no key/value calls and may lag without limit.
 const DEGRADED_WITHIN: Duration = Duration::from_millis(100);
 
@@ -46,15 +42,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Sets how often a node revalidates its cached user list: the interval is the cache's maximum age
 /// divided by this number, but at least one election timeout.
 const CONFIRMATIONS: u32 = 60;
-
-/// A peer's response to a request to acknowledge a change to the users.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PeerAcknowledgement {
-    Follows,
-    KnowsNoUsers,
-    /// The peer is down, or did not apply the change in time.
-    Nothing,
-}
 
 fn question(version: u64) -> Bytes {
     let mut question = vec![QUESTION];
@@ -83,8 +70,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// As [`Meta::change_users`]. FAILED_PRECONDITION if a member runs a release without user
-    /// support, because that member would admit every client.
+    /// As [`Meta::change_users`].
     pub async fn change_users<T>(
         &self,
         transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
@@ -127,31 +113,21 @@ impl Node {
         }
     }
 
-    /// Asks all reachable peers to acknowledge `version` of the users document.
-    async fn ask_about_users(
-        &self,
-        version: u64,
-        limit: Duration,
-    ) -> Vec<(NodeName, PeerAcknowledgement)> {
+    /// Returns the reachable peers that acknowledge `version` of the users document in time.
+    async fn peers_with_users(&self, version: u64) -> Vec<NodeName> {
         let state = self.meta.state();
         let members = state.iter().flat_map(|state| state.members.keys());
         let others = members.filter(|node| *node != self.name());
         let up = others.filter(|node| self.settings.transport.reaches(node));
 
-        join_all(up.map(async |node| {
+        let acknowledged = join_all(up.map(async |node| {
             let question = question(version);
-            let limit = if self.meta.route().avoids(node) { DEGRADED_WITHIN } else { limit };
-            let said = match self.meta.route().ask(node, question.clone(), limit) {
-                Err(_) => PeerAcknowledgement::Nothing,
-                Ok(asked) => match asked.await {
-                    Ok(answer) if answer == question => PeerAcknowledgement::Follows,
-                    Ok(answer) if !answer.is_empty() => PeerAcknowledgement::KnowsNoUsers,
-                    Ok(_) | Err(_) => PeerAcknowledgement::Nothing,
-                },
-            };
-            (node.clone(), said)
-        }))
-        .await
+            let limit =
+                if self.meta.route().avoids(node) { DEGRADED_WITHIN } else { FOLLOWED_WITHIN };
+            let answer = self.meta.route().ask(node, question.clone(), limit).ok()?.await.ok()?;
+            (answer == question).then(|| node.clone())
+        }));
+        acknowledged.await.into_iter().flatten().collect()
     }
 
     /// The first half of [`Node::change_users`], which commits the change.
@@ -159,19 +135,6 @@ impl Node {
         &self,
         transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
     ) -> Result<T> {
-        let said = self.ask_about_users(0, KNOWN_WITHIN).await;
-        let earlier: Vec<_> = said
-            .iter()
-            .filter(|(_, said)| *said == PeerAcknowledgement::KnowsNoUsers)
-            .map(|(it, _)| it)
-            .collect();
-        if !earlier.is_empty() {
-            let message = format!(
-                "nodes on an older release ({}) would ignore the change to users and admit every client; upgrade all nodes first",
-                list(earlier)
-            );
-            return Err(Error::new(Reason::FailedPrecondition, message));
-        }
         self.meta.change_users(transition).await
     }
 
@@ -181,9 +144,8 @@ impl Node {
         let mut confirmed = Vec::new();
         // If the read fails, the committed version is unknown, so no node can confirm it.
         if self.meta.confirm_users().await.is_ok() {
-            let said = self.ask_about_users(self.meta.users_version(), FOLLOWED_WITHIN).await;
-            let follow = said.into_iter().filter(|(_, said)| *said == PeerAcknowledgement::Follows);
-            confirmed.extend(follow.map(|(node, _)| node).chain([self.name().clone()]));
+            confirmed = self.peers_with_users(self.meta.users_version()).await;
+            confirmed.push(self.name().clone());
         }
         let state = self.meta.state();
         let members = state.iter().flat_map(|state| state.members.keys());

@@ -74,7 +74,6 @@ pub(crate) struct GroupClock {
     tolerance: OnceLock<Duration>,
     /// A copy of `State::guess.is_some()`, so that reads need no lock.
     is_uncertain: AtomicBool,
-    peers_can_sync: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -160,15 +159,6 @@ impl GroupClock {
 
     pub(super) fn is_uncertain(&self) -> bool {
         self.is_uncertain.load(Ordering::Acquire)
-    }
-
-    /// True if the cluster version lets replicas exchange their readings.
-    pub(super) fn peers_can_sync(&self) -> bool {
-        self.peers_can_sync.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_peers_can_sync(&self, can_sync: bool) {
-        self.peers_can_sync.store(can_sync, Ordering::Release);
     }
 
     /// Subtracts the possible error from a replica's `guess`, so that no key expires early.

@@ -203,7 +203,7 @@ fn recommend(
     }
 
     let scope = Scope::new(shared, selection.readable_from);
-    let define = |coverage: Coverage<'_>| define(coverage, fields, existing, selection);
+    let define = |coverage: Coverage<'_>| define(coverage, fields, existing);
 
     // From the widest to the narrowest, which overlaps with the fewest indexes.
     let coverages = [
@@ -238,7 +238,6 @@ fn define(
     coverage: Coverage<'_>,
     fields: &[Field],
     existing: &[&IndexDefinition],
-    selection: &Selection,
 ) -> Result<IndexDefinition, String> {
     let expressions: Vec<_> = fields.iter().map(Field::to_string).collect();
     let name = |keys: &str| unused_name(existing, keys, fields);
@@ -247,12 +246,8 @@ fn define(
         Coverage::Prefix(prefix, partition) => {
             IndexDefinition::new(&name(prefix), prefix, &expressions, partition)
         }
-        Coverage::Pattern(pattern, _) if selection.has_patterns => {
+        Coverage::Pattern(pattern) => {
             IndexDefinition::with_pattern(&name(pattern.as_str()), pattern, &expressions)
-        }
-        Coverage::Pattern(pattern, rule) => {
-            let prefix = pattern.literal_prefix();
-            IndexDefinition::new(&name(prefix), prefix, &expressions, Some(rule))
         }
     }
 }
@@ -293,7 +288,7 @@ fn layout_remark(
         return Some(format!("to index only {rest:?}, end the query's prefix with \"{end}\""));
     }
 
-    let may_be_tenant = selection.has_patterns && index.partition().is_none() && rule.segments > 1;
+    let may_be_tenant = index.partition().is_none() && rule.segments > 1;
     let remark = "if a segment names one of many tenants, use --pattern with * in its place";
     may_be_tenant.then(|| remark.to_owned())
 }

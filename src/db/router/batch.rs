@@ -13,7 +13,7 @@ use futures::future::{BoxFuture, join_all};
 use kvstore_core::command::{Change, Outcome, TtlSeconds};
 use kvstore_core::error::{Cause, Error, Kind, Reason, Result};
 use kvstore_core::types::{Key, RequestId, Value};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::shard_map::ShardMap;
 use super::{Router, rejection_error, wait};
@@ -42,9 +42,6 @@ pub struct Batch {
 pub enum Atomicity {
     /// Atomically, by two-phase commit.
     Required,
-    /// Stores the batch atomically if the cluster version supports transactions, which the callback
-    /// reports. Otherwise each shard stores its part independently.
-    IfSupported(Box<dyn Fn() -> BoxFuture<'static, Result<bool>> + Send + Sync>),
     /// Each shard stores its part independently.
     PerShard,
 }
@@ -93,21 +90,6 @@ impl Router {
         Ok(match atomicity {
             Atomicity::Required if !is_one_shard() => {
                 self.coordinate_batch(batch, deadline).boxed()
-            }
-            Atomicity::IfSupported(is_supported) if !is_one_shard() => {
-                let router = self.clone();
-                let is_supported = is_supported();
-                Box::pin(async move {
-                    let is_supported = timeout_at(deadline, is_supported).await.map_err(|_| {
-                        let message = "the deadline passed before this node learned the cluster version; the batch was not applied";
-                        Error::new(Reason::NoQuorum, message)
-                    });
-                    if is_supported?? {
-                        router.coordinate_batch(batch, deadline).await
-                    } else {
-                        router.store_parts(slices, batch, deadline)?.await
-                    }
-                })
             }
             _ => self.store_parts(slices, batch, deadline)?.boxed(),
         })

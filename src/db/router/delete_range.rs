@@ -24,23 +24,9 @@ use crate::raft::types::random_id;
 /// Limits on the keys of one delete command.
 const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 512 << 10 };
 
-/// Maximum single-key commands in flight per shard.
-const PIPELINED_MAX: usize = 64;
-
-/// How many keys each command of a range deletion deletes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeleteCommands {
-    /// One command for each page of keys.
-    ManyKeys,
-    /// One command for each key. This is slower, but safe below cluster version 3, where replicas
-    /// may disagree on how many keys of a multi-key command they process.
-    OneKey,
-}
-
 /// Deletion progress in one shard.
 struct Part {
     shard: ShardId,
-    commands: DeleteCommands,
     /// The range that remains to be scanned.
     left: Query,
     /// Only values up to this version are deleted. `None` until the shard's first delete command
@@ -81,7 +67,7 @@ impl Router {
     /// The errors of reads and of [`Self::put`] if nothing was deleted. Otherwise OUTCOME_UNKNOWN,
     /// with the count so far in `deleted`; a retry deletes the remaining keys.
     pub async fn delete_range(&self, range: Query, deadline: Instant) -> Result<u64> {
-        self.delete_range_with(range, DeleteCommands::ManyKeys, &Arc::default(), deadline).await
+        self.delete_range_with(range, &Arc::default(), deadline).await
     }
 
     async fn delete_part(
@@ -106,13 +92,7 @@ impl Router {
             let old = items.into_iter().filter(|item| is_old(item.version));
             let old = old.filter(|item| earlier.iter().all(|remainder| remainder.includes(item)));
             let keys: Vec<Key> = old.map(|item| item.key).collect();
-            let stopped_at = match part.commands {
-                DeleteCommands::ManyKeys => self.delete_keys(part, keys, deadline).await?,
-                DeleteCommands::OneKey => {
-                    self.delete_each(part, keys, deadline).await?;
-                    None
-                }
-            };
+            let stopped_at = self.delete_keys(part, keys, deadline).await?;
 
             if stopped_at.is_none() && resume_after.is_none() {
                 return Ok(());
@@ -138,29 +118,6 @@ impl Router {
         Ok(if done >= keys.len() { None } else { keys.into_iter().nth(done.saturating_sub(1)) })
     }
 
-    /// Removes all of `keys`, with one command for each.
-    async fn delete_each(&self, part: &mut Part, keys: Vec<Key>, deadline: Instant) -> Result<()> {
-        let mut keys = keys.into_iter().peekable();
-        while keys.peek().is_some() {
-            // Do not pipeline the first command, because it returns the version bound (`upto`) that
-            // the later commands need.
-            let count = if part.upto.is_some() { PIPELINED_MAX } else { 1 };
-            let propose = |key| self.propose_delete_many(part, vec![key], deadline);
-            let outcomes = join_all(keys.by_ref().take(count).map(propose)).await;
-
-            let mut failure: Option<Error> = None;
-            for outcome in outcomes {
-                if let Err(error) = outcome.and_then(|outcome| part.count(outcome))
-                    && failure.as_ref().is_none_or(|first| first.kind() != Kind::Unknown)
-                {
-                    failure = Some(error);
-                }
-            }
-            failure.map_or(Ok(()), Err)?;
-        }
-        Ok(())
-    }
-
     async fn propose_delete_many(
         &self,
         part: &Part,
@@ -173,12 +130,11 @@ impl Router {
         wait(self.shard_of_id(part.shard)?.propose_command(command)?, deadline).await
     }
 
-    /// As [`Router::delete_range`], with commands of the given size. Counts the deleted keys in
-    /// `progress`, which the caller can still read after it has dropped the future.
+    /// As [`Router::delete_range`], but counts the deleted keys in `progress`, which the caller
+    /// can still read after it has dropped the future.
     pub async fn delete_range_with(
         &self,
         range: Query,
-        commands: DeleteCommands,
         progress: &Arc<AtomicU64>,
         deadline: Instant,
     ) -> Result<u64> {
@@ -192,7 +148,6 @@ impl Router {
         let has_keys = |shard: &ShardId| resume_after.is_some() || found.contains(shard);
         let part = |shard| Part {
             shard,
-            commands,
             left: range.clone(),
             upto: None,
             deleted: 0,

@@ -127,8 +127,7 @@ impl Router {
         }
     }
 
-    /// Collects the statistics of the indexes `ids` from the cluster's `members`. Needs
-    /// `Capability::FieldExpressions`.
+    /// Collects the statistics of the indexes `ids` from the cluster's `members`.
     pub async fn index_statistics(
         &self,
         ids: &[u64],

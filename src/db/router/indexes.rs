@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvstore_core::cluster::{Capability, ClusterState, IndexCatalog};
+use kvstore_core::cluster::{ClusterState, IndexCatalog};
 use kvstore_core::command::{Command, IndexCommand};
 use kvstore_core::error::Result;
 use tokio::time::Instant;
@@ -32,8 +32,6 @@ pub struct IndexProgress {
 }
 
 impl Catalog for IndexCatalog {
-    const CAPABILITY: Capability = Capability::Indexes;
-
     fn of(state: &ClusterState) -> &Self {
         state.indexes()
     }

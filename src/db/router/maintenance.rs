@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use kvstore_core::cluster::{Capability, VersionGate as _};
+use kvstore_core::cluster::VersionGate as _;
 use kvstore_core::telemetry::Metrics;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -39,12 +39,12 @@ pub fn all_tasks(
     stopping: &CancellationToken,
 ) -> [BoxFuture<'static, ()>; 5] {
     let cell = Arc::clone(node);
-    let allows = move |capability| cell.get().is_some_and(|node| node.has_capability(capability));
+    let has_version = move || cell.get().is_some_and(|node| node.active_version().is_some());
     let cell = Arc::clone(node);
     let node = move || cell.get().cloned();
 
     [
-        Box::pin(maintain_change_logs(router.clone(), allows, limits, stopping.clone())),
+        Box::pin(maintain_change_logs(router.clone(), has_version, limits, stopping.clone())),
         Box::pin(maintain_catalogs(router.clone(), node, metrics, stopping.clone())),
         Box::pin(maintain_leases(router.clone(), stopping.clone())),
         Box::pin(advance_clocks(router.clone(), stopping.clone())),
@@ -52,17 +52,17 @@ pub fn all_tasks(
     ]
 }
 
-/// Maintains the change log of each shard that this node leads, once all nodes support watches.
+/// Maintains the change log of each shard that this node leads, once the cluster has a version.
 /// Also releases idle snapshots, and the cache entries of retired shards.
 pub async fn maintain_change_logs(
     router: Router,
-    allows: impl Fn(Capability) -> bool,
+    has_version: impl Fn() -> bool,
     limits: impl Fn() -> ChangeLogLimits,
     stopping: CancellationToken,
 ) {
     // Poll at `TICK`, which is shorter than `HISTORY_TICK`, because a new node's first clients may
     // want to start a watch immediately.
-    while !allows(Capability::Watch) {
+    while !has_version() {
         if stopping.run_until_cancelled(sleep(TICK)).await.is_none() {
             return;
         }

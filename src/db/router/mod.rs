@@ -76,7 +76,6 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::batch::{Atomicity, Batch};
 use self::cover::CoverCache;
-pub use self::delete_range::DeleteCommands;
 use self::etcd::CountCache;
 pub(crate) use self::etcd::EtcdResult;
 pub use self::etcd::{EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};

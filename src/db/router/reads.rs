@@ -366,13 +366,6 @@ impl Router {
         }
 
         page.report.take_if(|_| query.selection().is_none_or(|selection| !selection.explain));
-        if let Some(report) = &mut page.report
-            && !query.selection().is_some_and(Selection::sends_options)
-        {
-            // Release 0.4.0 can neither decode these counters nor contribute to them.
-            report.entries_examined = 0;
-            report.rows_skipped = 0;
-        }
         ReadResult::Page(page)
     }
 

@@ -24,7 +24,7 @@ impl Router {
     pub(super) fn sample_batch(&self, batch: &Batch, atomicity: &Atomicity) {
         if RequestSampler::is_due() {
             let kind = match atomicity {
-                Atomicity::Required | Atomicity::IfSupported(_) => RequestKind::AtomicWrite,
+                Atomicity::Required => RequestKind::AtomicWrite,
                 Atomicity::PerShard => RequestKind::PerShardWrite,
             };
             self.record_sample(kind, &mut batch.entries.iter().map(|(key, _)| key.as_bytes()));

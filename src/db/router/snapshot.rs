@@ -30,7 +30,7 @@ use kvstore_core::command::TxnId;
 use kvstore_core::error::{Error, Kind, Reason, Result};
 use kvstore_core::types::{Key, ShardId};
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout_at};
 use uuid::Uuid;
 
@@ -45,7 +45,7 @@ use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use super::watch::{Filter, Position, token_before};
 use crate::injected_bugs::{self, Bug};
-use crate::node::{PAUSE_MAX, PauseBudget};
+use crate::node::PAUSE_MAX;
 use crate::raft::state::views::View;
 use crate::raft::types::{random_id, spawn};
 use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo, decide};
@@ -65,9 +65,6 @@ const END_WITHIN: Duration = Duration::from_secs(1);
 /// This node's state for the snapshots that are being taken.
 pub(super) struct Snapshots {
     slots: Semaphore,
-    /// Serializes and rate-limits this node's snapshots in a mixed-version cluster, because leaders
-    /// that run release 0.2.0 neither share write pauses between snapshots nor limit them.
-    mixed_budget: Mutex<PauseBudget>,
     /// True if the last attempt to take a snapshot failed because a shard was unavailable.
     has_failed: AtomicBool,
     /// Maximum bytes of flushed memtables that this node's snapshots may keep in memory; 0 means
@@ -79,7 +76,6 @@ impl Default for Snapshots {
     fn default() -> Self {
         Self {
             slots: Semaphore::new(CONCURRENT_MAX),
-            mixed_budget: Mutex::default(),
             has_failed: AtomicBool::new(false),
             pinned_bytes_max: AtomicU64::new(0),
         }
@@ -134,17 +130,8 @@ impl Drop for SnapshotGuard<'_> {
 /// A permit that allows one snapshot to pause writes. It is released when dropped.
 struct BarrierTurn<'a> {
     _slot: SemaphorePermit<'a>,
-    mixed_budget: Option<MutexGuard<'a, PauseBudget>>,
     /// When shard 0, which is always paused first, acknowledged that its writes were paused.
     paused_since: Instant,
-}
-
-impl Drop for BarrierTurn<'_> {
-    fn drop(&mut self) {
-        if let Some(budget) = &mut self.mixed_budget {
-            budget.charge(self.paused_since, Instant::now());
-        }
-    }
 }
 
 impl Router {
@@ -299,16 +286,6 @@ impl Router {
         let slot = timeout_at(deadline, self.snapshots.slots.acquire()).await;
         let slot = slot.map_err(|_| busy())?.expect("the semaphore is never closed");
 
-        let mut mixed_budget = None;
-        if gate.barrier().is_mixed() {
-            let budget = timeout_at(deadline, self.snapshots.mixed_budget.lock()).await;
-            let budget = mixed_budget.insert(budget.map_err(|_| busy())?);
-            let wait = budget.wait(Instant::now());
-            if !wait.is_zero() {
-                timeout_at(deadline, sleep(wait)).await.map_err(|_| busy())?;
-            }
-        }
-
         let fresh = Freshness::Linearizable;
         let mut shards = slices.shards().collect::<BTreeSet<_>>();
         if self.snapshots.has_failed.load(Ordering::Relaxed) {
@@ -329,7 +306,7 @@ impl Router {
         self.gather(&pause, (slices, [slices.first_shard()].into()), fresh, until.min(deadline))
             .await?
             .into_complete()?;
-        let turn = BarrierTurn { _slot: slot, mixed_budget, paused_since: Instant::now() };
+        let turn = BarrierTurn { _slot: slot, paused_since: Instant::now() };
 
         shards.remove(&slices.first_shard());
         let until = deadline.min(turn.paused_since + PAUSE_MAX);

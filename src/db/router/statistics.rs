@@ -47,15 +47,9 @@ impl Router {
         self.gather_statistics(slices, &Read::statistics(), |it| &mut it.shard).await
     }
 
-    async fn counts_in(&self, slices: ShardMap, peers_can_count: bool) -> Result<ClusterCounts> {
-        let is_local =
-            self.shards_of(slices).iter().all(|it| it.read_handle(Freshness::Stale).is_some());
-        let shards = if peers_can_count || is_local {
-            self.gather_statistics(slices, &Read::counts(), |it| &mut it.statistics.shard).await?
-        } else {
-            let estimated = |statistics| CountedShard { statistics, is_exact: false };
-            self.estimates_in(slices).await?.into_iter().map(estimated).collect()
-        };
+    async fn counts_in(&self, slices: ShardMap) -> Result<ClusterCounts> {
+        let shards =
+            self.gather_statistics(slices, &Read::counts(), |it| &mut it.statistics.shard).await?;
 
         let is_exact = shards.iter().filter(|it| it.is_exact).count() == slices.shards().count();
         Ok(ClusterCounts { shards, is_exact })
@@ -120,9 +114,8 @@ impl Router {
         Ok(CountedShard { statistics, is_exact: count.is_exact })
     }
 
-    /// Like [`Router::figures`], but counts the keys of idle shards. `peers_can_count` is false while
-    /// the cluster version allows nodes that would reject the request.
-    pub async fn counts(&self, peers_can_count: bool) -> Result<ClusterCounts> {
-        self.across_switches(|slices| self.counts_in(slices, peers_can_count)).await
+    /// Like [`Router::figures`], but counts the keys of idle shards.
+    pub async fn counts(&self) -> Result<ClusterCounts> {
+        self.across_switches(|slices| self.counts_in(slices)).await
     }
 }

@@ -27,8 +27,7 @@ impl Router {
         .await
     }
 
-    /// Measures the keys with `prefix`, and lists the `limit` largest folders. Needs
-    /// `Capability::Usage`.
+    /// Measures the keys with `prefix`, and lists the `limit` largest folders.
     pub fn folder_usage(
         &self,
         prefix: String,

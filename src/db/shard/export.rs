@@ -108,11 +108,11 @@ pub enum ExportRequest {
     Locks { start: String },
     /// The leases from the id `start` on.
     Leases { start: u64 },
-    /// These keys, which were changed in an earlier layout. Needs `Capability::RetiredLogs`.
+    /// These keys, which were changed in an earlier layout.
     Keys(Vec<String>),
-    /// The catalog of history policies. Needs `Capability::KeyHistory`.
+    /// The catalog of history policies.
     Policies,
-    /// Another request, and the history of its keys. Needs `Capability::KeyHistory`.
+    /// Another request, and the history of its keys.
     WithHistory(Box<HistoryRequest>),
 }
 

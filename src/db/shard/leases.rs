@@ -37,7 +37,7 @@ pub enum LeaseQuery {
     KeyPage { id: LeaseId, from: Option<Key> },
     /// The leases among these that may still have keys in the shard.
     Unreleased(Vec<LeaseId>),
-    /// The lease counts of a single shard. Needs `Capability::LeaseShares`.
+    /// The lease counts of a single shard.
     Census,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The ordinary record of a batch put means that all of the batch's keys in the shard are written.
 //! A merged shard may have only some sources' parts of a `per_shard` batch, so its [`Coverage`] lists
-//! the hash ranges that are written. Needs cluster version 5.
+//! the hash ranges that are written.
 //!
 //! | Item | Bytes |
 //! |---|---|

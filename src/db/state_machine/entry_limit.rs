@@ -120,8 +120,8 @@ impl EntryLimit {
     }
 }
 
-/// Returns the error for `Outcome::TooLarge`. Below cluster version 5, the reply to a forwarded
-/// write does not include the `limit`.
+/// Returns the error for `Outcome::TooLarge`. An outcome in the encoding of cluster version 4 has
+/// no `limit`.
 pub(crate) fn write_too_large(limit: Option<EntryLimit>) -> Error {
     let (name, max, advice) = limit.unwrap_or(EntryLimit::Writes).describe();
     let message = if limit.is_some() {

@@ -1,7 +1,7 @@
 //! Makes each expiry appear in exactly one change log during a resharding.
 //!
 //! A copied key exists in two shards with different clocks, so both could log its expiry, or neither.
-//! From cluster version 6, the coordinator marks their change logs as **continuous**, and then only an
+//! The coordinator marks their change logs as **continuous**, and then only an
 //! open shard expires keys:
 //!
 //! * The clock of a closed source or a receiving target is **held** just before the first key that

@@ -67,8 +67,7 @@ pub fn restored(id: &str, result: Bytes, lives_ms: u64) -> Option<CopiedRow> {
     Some(CopiedRow { key, value: Some(result), lives_ms: Some(lives_ms) })
 }
 
-/// True if `row` is a request row for a merged shard. It needs cluster version 5, and the target
-/// combines it with the stored row.
+/// True if `row` is a request row for a merged shard. The target combines it with the stored row.
 pub fn is_merged(row: &CopiedRow) -> bool {
     row.key.starts_with(&REQUEST) && row.value.as_deref().is_some_and(Coverage::is_encoded_in)
 }

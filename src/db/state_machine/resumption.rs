@@ -1,4 +1,4 @@
-//! The rows and steps with which a resharding resumes an interrupted copy. Needs cluster version 6.
+//! The rows and steps with which a resharding resumes an interrupted copy.
 //!
 //! | Row | Key | Value |
 //! |---|---|---|

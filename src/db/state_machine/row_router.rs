@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use kvstore_core::cluster::{ShardLayout, slice_of};
-use kvstore_core::command::{LeaseOutcome, Outcome, TxnOutcome, lease_hash};
+use kvstore_core::command::{LeaseOutcome, Outcome, lease_hash};
 use kvstore_core::error::{Error, Reason, Result};
 
 use super::copied_history;
@@ -32,8 +32,6 @@ use crate::injected_bugs::{self, Bug};
 pub struct RowRouter {
     source: HashRange,
     target: ShardLayout,
-    /// False if the targets cannot read a [`Coverage`].
-    has_coverage: bool,
 }
 
 /// The record of a request id for one target.
@@ -48,17 +46,9 @@ pub struct RoutedRequest {
 }
 
 impl RowRouter {
-    /// Creates the router of the shard at `position` in `source`. The split of an initial shard
-    /// needs no cluster version, because each target is within its slice.
+    /// Creates the router of the shard at `position` in `source`.
     pub fn new(position: u32, source: ShardLayout, target: ShardLayout) -> Self {
-        Self { source: HashRange::of_shard(position, source), target, has_coverage: true }
-    }
-
-    /// Restricts the router to the rows that cluster versions below 5 can read. A merged target
-    /// then rejects the retry of a batch, unless the retry equals one source's part.
-    #[must_use]
-    pub const fn below_version_5(self) -> Self {
-        Self { has_coverage: false, ..self }
+        Self { source: HashRange::of_shard(position, source), target }
     }
 
     /// Calls `emit` with the position of each target that needs the row, and the value to store
@@ -161,12 +151,10 @@ impl RowRouter {
         };
         let value = if is_divided || injected_bugs::is(Bug::MergedBatchWithoutFingerprint) {
             encode(Outcome::PutMany { count }, None)
-        } else if is_merged && self.has_coverage {
+        } else if is_merged {
             let written = WrittenRange { hashes: self.source, fingerprint: recorded.fingerprint };
             let ranges = written.within(slice).into_iter().collect();
             Coverage { ranges, largest_part: count, is_incomplete: false }.encode().into()
-        } else if is_merged && recorded.fingerprint.is_none() {
-            unmatched_record()
         } else {
             original.clone()
         };
@@ -176,15 +164,8 @@ impl RowRouter {
     fn coverage_for(&self, target: u32, coverage: &Coverage) -> Option<RoutedRequest> {
         let row = coverage.within(HashRange::of_shard(target, self.target))?.encode();
         let weight = row.len();
-        let value = if self.has_coverage { row.into() } else { unmatched_record() };
-        Some(RoutedRequest { target, value, weight })
+        Some(RoutedRequest { target, value: row.into(), weight })
     }
-}
-
-/// Returns a record with which every release rejects every retry, also after a split.
-fn unmatched_record() -> Bytes {
-    let outcome = TxnOutcome::Done { succeeded: true, failed: Vec::new(), results: Vec::new() };
-    encode(Outcome::Txn(Box::new(outcome)), Some(Fingerprint([0; FINGERPRINT_BYTES])))
 }
 
 fn encode(outcome: Outcome, fingerprint: Option<Fingerprint>) -> Bytes {

@@ -20,7 +20,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 use super::handshake::{ClientHandshake, Peer};
-use super::legacy_secret::SecretForm;
 use super::local::LocalPeer;
 use super::rejection::{PeerRejection, Reason, describe};
 use super::tls_info::TlsInfo;
@@ -135,24 +134,15 @@ async fn dial_with(
     keep_alive: KeepAlive,
 ) -> Result<PeerConnection, DialError> {
     let peer = node.map_or_else(|| endpoint.to_string(), ToString::to_string);
-    with_either_secret(local, peer, |form| dial_once(local, node, endpoint, keep_alive, form)).await
+    record_secret_mismatch(local, peer, dial_once(local, node, endpoint, keep_alive).await)
 }
 
-/// Runs `attempt` with this node's secret, and again with the legacy secret if the peer may need that.
-/// Records whether the secrets of this node and `peer` differ.
-async fn with_either_secret<T, F: Future<Output = Result<T, DialError>>>(
+/// Records whether the `result` of a dial shows that the secrets of this node and `peer` differ.
+fn record_secret_mismatch<T>(
     local: &LocalPeer,
     peer: String,
-    attempt: impl Fn(SecretForm) -> F,
+    result: Result<T, DialError>,
 ) -> Result<T, DialError> {
-    let mut result = attempt(SecretForm::Current).await;
-    if let Err(DialError::Refused(rejection)) = &result
-        && local.retries_with_legacy_secret(rejection.reason)
-    {
-        result = attempt(SecretForm::Legacy).await;
-        result = result.inspect(|_| local.legacy_policy.note_older_peer());
-    }
-
     match &result {
         Ok(_) => local.secret_mismatches.clear(&peer),
         Err(DialError::Refused(rejection)) if rejection.reason == Reason::SecretsDiffer => {
@@ -168,7 +158,6 @@ async fn dial_once(
     node: Option<&NodeName>,
     endpoint: &Endpoint,
     keep_alive: KeepAlive,
-    form: SecretForm,
 ) -> Result<PeerConnection, DialError> {
     with_dial_timeout(async {
         let Socket { io, secured, address, ends } =
@@ -180,7 +169,7 @@ async fn dial_once(
                 .max_encoding_message_size(bytes_max)
         };
         let mut steps = GrpcSteps::new(client(HANDSHAKE_BYTES_MAX));
-        let peer = handshake(local, node, endpoint, secured.as_ref(), form, &mut steps).await?;
+        let peer = handshake(local, node, endpoint, secured.as_ref(), &mut steps).await?;
         let peer = limit_stream_age(peer, ends);
         Ok(PeerConnection { client: client(MESSAGE_BYTES_MAX), peer, address })
     })
@@ -194,15 +183,13 @@ pub(super) async fn dial_direct(
     node: &NodeName,
     endpoint: &Endpoint,
 ) -> Result<Option<DirectStream>, DialError> {
-    let attempt = |form| dial_direct_once(local, node, endpoint, form);
-    with_either_secret(local, node.to_string(), attempt).await
+    record_secret_mismatch(local, node.to_string(), dial_direct_once(local, node, endpoint).await)
 }
 
 async fn dial_direct_once(
     local: &LocalPeer,
     node: &NodeName,
     endpoint: &Endpoint,
-    form: SecretForm,
 ) -> Result<Option<DirectStream>, DialError> {
     let greeted = with_dial_timeout(async {
         let Socket { io, secured, address, ends } =
@@ -211,8 +198,7 @@ async fn dial_direct_once(
     });
     let (Some(mut halves), secured, address, ends) = greeted.await? else { return Ok(None) };
     with_dial_timeout(async move {
-        let peer =
-            handshake(local, Some(node), endpoint, secured.as_ref(), form, &mut halves).await?;
+        let peer = handshake(local, Some(node), endpoint, secured.as_ref(), &mut halves).await?;
         let peer = limit_stream_age(peer, ends);
         let (mut reader, writer) = halves;
         reader.mark_authenticated();
@@ -343,20 +329,15 @@ async fn handshake(
     node: Option<&NodeName>,
     endpoint: &Endpoint,
     secured: Option<&TlsInfo>,
-    form: SecretForm,
     steps: &mut impl Steps,
 ) -> Result<Peer, DialError> {
     let standing = local.standing();
     let calling = ClientHandshake::new(&local.who, &standing, node).in_mode(local.etcd_mode());
     let calling = if secured.is_some() { calling.over_tls() } else { calling };
-    let legacy = local.legacy_secret(secured).filter(|_| form == SecretForm::Legacy);
-    let secret = &legacy.unwrap_or_else(|| local.secrets(secured).swap_remove(0));
+    let secret = &local.secrets(secured).swap_remove(0);
     let request = |step| HandshakeRequest { step: Some(step) };
     let step = |answer: Result<Option<HandshakeResponse>, Status>| {
-        answer.map(|answer| answer?.step).map_err(|status| match refused(local, endpoint, status) {
-            DialError::Refused(rejection) => DialError::Refused(calling.explain(rejection)),
-            other => other,
-        })
+        answer.map(|answer| answer?.step).map_err(|status| refused(local, endpoint, status))
     };
     let answer = steps.ask(request(handshake_request::Step::Hello(calling.hello()))).await;
     let Some(handshake_response::Step::Challenge(challenge)) = step(answer)? else {
@@ -369,6 +350,7 @@ async fn handshake(
     };
     let peer = calling.check(secret, &standing, &challenge, &welcome)?;
     local.check_certificate(&peer.node, secured)?;
+    local.check_release(&peer.node, peer.oldest_version)?;
     Ok(peer)
 }
 

@@ -25,6 +25,8 @@
 //!   the meantime.
 //! * Initial members must agree on etcd mode, and a node that requires the mode cannot join an
 //!   ordinary cluster (`etcd_mode`).
+//! * Both sides state the oldest cluster version at which they serve. Releases before 0.8.0 do not,
+//!   and a node rejects them during a migration (`LocalPeer::check_release`).
 //! * Over TLS, the proofs also cover the channel binding key, which only the two endpoints
 //!   know. A man in the middle therefore cannot authenticate to either side.
 //! * Without TLS, the secret keeps unauthorized nodes out, but does not protect against an
@@ -52,7 +54,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use kvstore_core::cluster::{
-    ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
+    ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, OLDEST_VERSION,
+    is_name, list,
 };
 use kvstore_storage::util::coding::{put_slice, put_varint};
 use sha2::Sha256;
@@ -188,6 +191,8 @@ pub(super) struct Peer {
     /// How long the client may use a stream before it must open a new stream; `None` means no
     /// limit.
     pub(super) stream_age: Option<Duration>,
+    /// The oldest cluster version at which the server's release serves, or 0 before release 0.8.0.
+    pub(super) oldest_version: u32,
 }
 
 impl ClientHandshake {
@@ -205,6 +210,7 @@ impl ClientHandshake {
             to: to.map_or_default(|to| to.0.clone()),
             nonce: random_bytes(),
             shards: who.shards,
+            oldest_version: OLDEST_VERSION,
             ..Hello::default()
         };
         match standing {
@@ -281,6 +287,7 @@ impl ClientHandshake {
             formed,
             token: welcome.token.clone(),
             stream_age: stream_age.filter(|age| !age.is_zero()),
+            oldest_version: welcome.oldest_version,
         })
     }
 }
@@ -423,6 +430,11 @@ impl ServerHandshake {
         ))
     }
 
+    /// Returns the oldest cluster version at which the client's release serves, or 0 before 0.8.0.
+    pub(super) const fn oldest_version(&self) -> u32 {
+        self.hello.oldest_version
+    }
+
     /// Returns the role that the client claims.
     pub(super) const fn claim(&self) -> Claim {
         match self.claims {
@@ -472,6 +484,7 @@ impl ServerHandshake {
             stream_age_ms: age,
             proof: Bytes::new(),
             revision,
+            oldest_version: OLDEST_VERSION,
         };
         let proof = secret.callee(&self.hello, &self.challenge, &welcome).finalize();
         welcome.proof = Bytes::copy_from_slice(&proof.into_bytes());

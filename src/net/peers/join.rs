@@ -157,6 +157,13 @@ pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> 
     }
 }
 
+/// Returns the name of the member at `endpoint` if it runs a release before 0.8.0. `local` must not
+/// reject such releases.
+pub async fn older_node_at(local: &LocalPeer, endpoint: &Endpoint) -> Option<NodeName> {
+    let peer = dial(local, None, endpoint).await.ok()?.peer;
+    (peer.oldest_version == 0).then_some(peer.node)
+}
+
 /// Sends a join request to `endpoint`. If the `returns` flag is set, this node asks only to rejoin
 /// as an existing member, and the cluster does not add it as a new member.
 async fn request_join(

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,7 +22,6 @@ use tokio::time::Instant;
 
 use super::crash_detector::CrashDetector;
 use super::handshake::{PeerIdentity, Secret};
-use super::legacy_secret::LegacyPolicy;
 use super::other_cluster::ClusterEvidence;
 use super::rejection::{PeerRejection, Reason};
 use super::secret_mismatch::SecretMismatches;
@@ -89,8 +89,8 @@ pub struct LocalPeer {
     pub(super) who: PeerIdentity,
     /// The secrets for connections without TLS. There is at least one.
     plaintext_secrets: Mutex<Vec<Secret>>,
-    legacy_plaintext_secret: Mutex<Option<Secret>>,
-    pub(super) legacy_policy: LegacyPolicy,
+    /// True if peers must run release 0.8.0 or later.
+    rejects_older_releases: AtomicBool,
     /// If set, the reason why this node does not admit joining nodes.
     pub(super) closed: Option<String>,
     /// Notified when a peer opens a stream to this node.
@@ -129,8 +129,7 @@ impl LocalPeer {
         Arc::new(Self {
             who,
             plaintext_secrets: Mutex::new(vec![secret]),
-            legacy_plaintext_secret: Mutex::default(),
-            legacy_policy: LegacyPolicy::default(),
+            rejects_older_releases: AtomicBool::new(false),
             closed,
             peer_connected: Notify::new(),
             crash_detector: Arc::default(),
@@ -194,25 +193,28 @@ impl LocalPeer {
         }
     }
 
-    /// Returns the secret with which release 0.6.0 authenticates on a connection, if that differs from
-    /// this node's (`legacy_secret.rs`).
-    pub(super) fn legacy_secret(&self, secured: Option<&TlsInfo>) -> Option<Secret> {
-        match (self.security.get(), secured) {
-            (Some(security), Some(secured)) => {
-                let text = ClusterSecrets::of(&security.current()).legacy.clone()?;
-                Some(Secret::new(text).over(secured.key))
-            }
-            _ => self.legacy_plaintext_secret.lock().clone(),
-        }
+    /// Sets whether new connections reject releases before 0.8.0. The handshake does not distinguish
+    /// 0.7.0 from the releases that cannot run cluster version 7, so a node must reject them all
+    /// while a member may still run one of those.
+    pub fn reject_older_releases(&self, rejects: bool) {
+        self.rejects_older_releases.store(rejects, Ordering::Release);
     }
 
-    /// True if a dial that has failed with `reason` should be repeated with the legacy secret.
-    pub(super) fn retries_with_legacy_secret(&self, reason: Reason) -> bool {
-        let is_secured =
-            |it: &Arc<NodeSecurity>| ClusterSecrets::of(&it.current()).legacy.is_some();
-        let exists =
-            self.security.get().is_some_and(is_secured) || self.legacy_secret(None).is_some();
-        reason == Reason::SecretsDiffer && exists && self.legacy_policy.may_dial()
+    /// Checks the `oldest_version` that the authenticated `node` has stated in its handshake.
+    pub(super) fn check_release(
+        &self,
+        node: &NodeName,
+        oldest_version: u32,
+    ) -> Result<(), PeerRejection> {
+        if oldest_version > 0 || !self.rejects_older_releases.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let own = &self.who.node;
+        let message = format!(
+            "node {node} runs an older release than node {own}, and the cluster's version is too old for a rolling upgrade; stop node {node}, and start it with the release of node {own}"
+        );
+        Err(PeerRejection::new(Reason::NotReady, message))
     }
 
     /// Checks the certificate that `node` presented, if peer certificates are required.
@@ -414,12 +416,6 @@ impl LocalPeer {
 pub fn set_plaintext_secrets(local: &LocalPeer, secrets: &ClusterSecrets) {
     assert!(!secrets.accepted.is_empty(), "a node needs a secret to authenticate with");
     *local.plaintext_secrets.lock() = secrets.accepted.iter().map(Secret::new).collect();
-    *local.legacy_plaintext_secret.lock() = secrets.legacy.as_ref().map(Secret::new);
-}
-
-/// Records the cluster version, which decides whether peers may use the legacy secret.
-pub fn set_cluster_version(local: &LocalPeer, version: u32) {
-    local.legacy_policy.set_cluster_version(version);
 }
 
 #[cfg(test)]

@@ -31,9 +31,6 @@ const PASSWORD_FILE_BYTES_MAX: u64 = 4_096;
 pub struct ClusterSecrets {
     /// The secrets that the node accepts. It authenticates with the first, which always exists.
     pub accepted: Vec<String>,
-    /// The secret with which releases up to 0.6.0 authenticate, if that differs: the first line,
-    /// including a byte order mark or a comment. It is only for peers, and only during an upgrade.
-    pub legacy: Option<String>,
     /// The numbers of the further lines that are neither comments nor secrets.
     ignored_lines: Vec<usize>,
 }
@@ -62,7 +59,9 @@ impl ClusterSecrets {
             }
         }
 
-        let Some(first) = accepted.first() else { return Ok(None) };
+        if accepted.is_empty() {
+            return Ok(None);
+        }
         if accepted.len() > SECRETS_MAX {
             return Err(format!(
                 "has {} secrets, at most {SECRETS_MAX} are allowed",
@@ -73,10 +72,7 @@ impl ClusterSecrets {
             return Err(format!("has a secret of more than {SECRET_BYTES_MAX} bytes"));
         }
 
-        let text = String::from_utf8_lossy(file);
-        let legacy = text.lines().map(str::trim).find(|line| !line.is_empty());
-        let legacy = legacy.filter(|line| line != first).map(str::to_owned);
-        Ok(Some(Self { accepted, legacy, ignored_lines }))
+        Ok(Some(Self { accepted, ignored_lines }))
     }
 
     /// Rejects a first secret that may be the start of a half-written file: one that is new, and either
@@ -187,16 +183,6 @@ mod tests {
             (&[NEW.into()][..], &[3, 4, 5][..])
         );
         assert!(secrets.defects("f")[0].starts_with("line 3 of f is ignored"));
-    }
-
-    #[test]
-    fn legacy_secret_is_the_first_line_as_earlier_releases_read_it() {
-        assert_eq!(parse(&format!("{NEW}\r\n# prod\n")).legacy, None);
-
-        for first_line in [format!("\u{feff}{NEW}"), format!("{NEW} # prod"), "# prod".to_owned()] {
-            let secrets = parse(&format!("{first_line}\r\n{NEW}"));
-            assert_eq!((&*secrets.accepted[0], secrets.legacy), (NEW, Some(first_line)));
-        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use kvstore_api::kv::validate;
 use kvstore_api::status;
 use kvstore_backup::{Agent, FilePart, PART_BYTES, ShardCheckpoint, copy, key_group_rule};
 use kvstore_core::access::{Caller, ChangeRecord, Document, Grant, Permission};
-use kvstore_core::cluster::{Capability, NodeName, TransitionError};
+use kvstore_core::cluster::{NodeName, TransitionError};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::Version;
 use kvstore_net::proto::admin::{
@@ -267,7 +267,6 @@ impl Handler<'_> {
     ) -> Result<BeginRestoreResponse> {
         self.begin(CLUSTER, &format!("fingerprint {}", request.fingerprint)).map(drop)?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_capability(Capability::Restores)?;
         let agent = &self.admin.operations.agent;
 
         // Check before and after, because the split may end in between.
@@ -303,7 +302,6 @@ impl Handler<'_> {
             return Ok(None);
         }
 
-        self.admin.api.check_certificate_rules(&latest)?;
         let restore = AccessRestore::WithRevocations { users, latest, is_same_cluster };
         let tried = restore.apply(&mut document, SystemClock.now());
         tried.map_err(|error| Error::new(Reason::FailedPrecondition, error.0))?;
@@ -336,11 +334,6 @@ impl Handler<'_> {
 
         let users = access.map(|access| parse_users(&access, "access")).transpose()?;
         // Validate every part before the users change, because the caller may lose its access.
-        self.admin.api.check_incarnations(users.as_ref())?;
-        if let Some(users) = &users {
-            self.admin.api.check_etcd_credentials(users)?;
-            self.admin.api.check_certificate_rules(users)?;
-        }
         let restore = self.plan_access(users, revocations)?;
         if let Some(end) = &end {
             check_last_version(end.last_version)?;

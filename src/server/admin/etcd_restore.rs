@@ -25,9 +25,7 @@ impl AdminApi {
         response.restoring = target.is_restoring;
         response.key_bytes_max = self.api.limits().key_bytes as u64;
         response.value_bytes_max = self.api.limits().value_bytes as u64;
-        if target.can_replay {
-            response.history_bytes_max = self.operations.agent.etcd_history_bytes();
-        }
+        response.history_bytes_max = self.operations.agent.etcd_history_bytes();
         Ok(response)
     }
 

@@ -9,7 +9,6 @@ use kvstore_api::memory::CallMemory;
 use kvstore_api::middleware::admin_call::{begin_change, describe_change};
 use kvstore_core::access::Permission::Admin;
 use kvstore_core::access::{Caller, Grant, Permission};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use kvstore_db::tasks::spawn_blocking;
@@ -129,7 +128,6 @@ impl<'a> Handler<'a> {
     ) -> Result<StartCheckResponse> {
         self.begin(&shard_or(request.shard, CLUSTER), "").map(drop)?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_capability(Capability::ConsistencyChecks)?;
         self.admin.cluster().start_check(request.shard.map(ShardId)).await
     }
 
@@ -170,7 +168,6 @@ impl<'a> Handler<'a> {
     pub(super) async fn start_backup(&self, _: StartBackupRequest) -> Result<StartBackupResponse> {
         self.begin_cluster_change(CLUSTER, "").await?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_capability(Capability::BackupJobs)?;
 
         let authorize = || self.admin.api.authorize(&self.caller, Admin).map(drop);
         let response = self.admin.operations.agent.start_job(authorize).await?;

@@ -4,7 +4,6 @@ use kvstore_api::Member;
 use kvstore_api::call::Call;
 use kvstore_api::kv::validate;
 use kvstore_core::access::Permission;
-use kvstore_core::cluster::Capability;
 use kvstore_core::command::etcd::{Record, Revision};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::LeaseId;
@@ -64,7 +63,6 @@ impl Handler<'_> {
             let message = "only a cluster in etcd mode keeps the history of a key";
             return Err(Error::new(Reason::InvalidRequest, message));
         }
-        api.cluster().check_capability(Capability::EtcdKeyHistory)?;
 
         let deadline = Call::new(self.caller.clone(), &self.headers, api.limits()).deadline;
         self.memory.reserve_response(PAGE_BYTES, deadline).await?;

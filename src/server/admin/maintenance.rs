@@ -8,7 +8,7 @@ use kvstore_api::call::Call;
 use kvstore_api::kv::validate;
 use kvstore_api::middleware::admin_call::describe_change;
 use kvstore_core::access::Permission;
-use kvstore_core::cluster::{Capability, ClusterState, NodeName};
+use kvstore_core::cluster::{ClusterState, NodeName};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_db::node::Node;
 use kvstore_db::raft::types::GroupId;
@@ -81,7 +81,6 @@ impl Handler<'_> {
         })?;
         let from = validate::lease_page_token(&page_token)?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_capability(Capability::Leases)?;
 
         let deadline =
             Call::new(self.caller.clone(), &self.headers, self.admin.api.limits()).deadline;

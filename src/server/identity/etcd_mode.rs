@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use kvstore_core::cluster::{Capability, MembershipState};
+use kvstore_core::cluster::MembershipState;
 use kvstore_storage::util::fs::FileSystem;
 
 use super::{ClusterRole, DataDirectory, Identity, Record};
@@ -36,14 +36,12 @@ impl DataDirectory {
 }
 
 impl Identity {
-    /// Records etcd mode if `is_etcd_mode` is set and the directory belongs to a cluster. The mode
-    /// raises the cluster version, so that older releases refuse to open the directory.
+    /// Records etcd mode if `is_etcd_mode` is set and the directory belongs to a cluster.
     pub(crate) fn with_etcd_mode(self, is_etcd_mode: bool) -> Self {
         if !is_etcd_mode || !self.has_cluster() {
             return self;
         }
-        let cluster_version = self.cluster_version.max(Capability::EtcdMode.since());
-        Self { cluster_version, is_etcd_mode, ..self }
+        Self { is_etcd_mode, ..self }
     }
 
     /// Rejects etcd mode for the directory of an ordinary cluster.

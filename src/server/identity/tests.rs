@@ -299,10 +299,6 @@ fn older_identity_formats_are_read() {
 #[test]
 fn disabling_security_takes_two_steps() {
     let world = World::new();
-    let version = || {
-        let text = std::fs::read_to_string(world.directory.path().join(FILE)).expect("a file");
-        ["\"version\":3", "\"version\":4"].map(|version| text.contains(version))
-    };
     let secured = |required: bool| {
         move |config: &mut Config| {
             config.security.dir = Some("security".into());
@@ -311,9 +307,7 @@ fn disabling_security_takes_two_steps() {
     };
     assert!(!world.open().expect("new").is_secured);
     assert!(!world.but(secured(false)).expect("it changes over").is_secured);
-    assert_eq!(version(), [true, false], "older releases can still open it");
     assert!(world.but(secured(true)).expect("it is secured").is_secured);
-    assert_eq!(version(), [false, true]);
     let refusal = world.refusal(|_| {});
     assert!(
         refusal.starts_with(" belongs to a secured node; set kvstore.security.dir"),
@@ -321,7 +315,6 @@ fn disabling_security_takes_two_steps() {
     );
     assert!(!world.but(secured(false)).expect("it goes back").is_secured);
     world.open().expect("authentication is disabled again");
-    assert_eq!(version(), [true, false]);
 }
 
 #[test]
@@ -366,7 +359,7 @@ fn a_damaged_identity_is_refused_wherever_it_is_damaged() {
 }
 
 #[test]
-fn etcd_mode_is_recorded_with_the_cluster_and_excludes_older_releases() {
+fn etcd_mode_is_recorded_with_the_cluster() {
     let world = World::new().members(&["n1", "n2"]);
     let directory = world.directory.path();
     let settings = NodeSettings { base: world.config.clone(), ..NodeSettings::default() }
@@ -379,9 +372,6 @@ fn etcd_mode_is_recorded_with_the_cluster_and_excludes_older_releases() {
     drop(data);
     assert!(records_etcd_mode(&RealFileSystem, directory));
     assert!(world.open().expect("the mode is inherited").is_etcd_mode);
-
-    let refusal = world.refusal(|config| config.cluster.version_max = Some(3));
-    assert!(refusal.starts_with(" belongs to a cluster with version 4"), "{refusal}");
 }
 
 #[test]
@@ -398,7 +388,7 @@ fn identity_in_etcd_mode_keeps_its_format() {
 }
 
 #[test]
-fn generation_is_stored_and_excludes_older_releases() {
+fn generation_is_stored() {
     let world = World::new();
     let groups = Some(ShardGroups::of_generation(2, ShardLayout::ungrouped(40)));
     let mut directory = open_directory(&world.config).expect("a fresh directory");
@@ -408,7 +398,27 @@ fn generation_is_stored_and_excludes_older_releases() {
     let text = std::fs::read_to_string(world.directory.path().join(FILE)).expect("readable");
     assert!(text.contains(r#""layout":{"shards":40},"generation":2"#), "{text}");
     assert_eq!(world.open().map(|identity| identity.layout), Ok(groups));
-    assert!(world.refusal(|config| config.cluster.version_max = Some(4)).contains("version 5"));
+}
+
+#[test]
+fn cluster_version_and_outdated_members_are_stored() {
+    let world = World::new();
+    write(&world, 3, r#""cluster":"6fa3bc4e-4a3f-4a6e-9b57-0f1d2c3b4a59""#);
+    let old = world.open().expect("it is read");
+    assert!(old.awaits_migration() && old.may_have_outdated_peers());
+
+    for (version, has_outdated_members) in [(7, true), (8, false)] {
+        let mut directory = open_directory(&world.config).expect("it is read");
+        directory.set_version(&RealFileSystem, version, has_outdated_members).expect("writable");
+        drop(directory);
+
+        let identity = world.open().expect("it is read");
+        assert!(!identity.awaits_migration());
+        assert_eq!(identity.may_have_outdated_peers(), has_outdated_members);
+    }
+
+    let refusal = world.refusal(|config| config.cluster.version_max = Some(7));
+    assert!(refusal.starts_with(" belongs to a cluster with version 8"), "{refusal}");
 }
 
 #[test]

@@ -43,9 +43,7 @@ impl<'a> HistoryFilter<'a> {
         let mut filter =
             Self { target, base, cause: None, revision: 0, revision_bytes: 0, oversized };
 
-        if !target.is_upgraded() {
-            filter.base = Revision::MAX;
-        } else if target.revision() > 1 {
+        if target.revision() > 1 {
             filter.cut(target.revision() + 1, "the cluster has already used revisions");
         }
         filter

@@ -187,9 +187,6 @@ impl Follower<'_> {
         // Only the digest matters, because the leases are not loaded yet.
         let keys = self.read_digest(revision).await?;
         let stored = self.loader.verify(revision, keys).await?.digest;
-        if stored.is_none() {
-            print_message("warning: values are not verified, because a node runs release 0.4.0");
-        }
         Ok(self.check_digest(revision, stored)?)
     }
 

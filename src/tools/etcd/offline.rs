@@ -15,7 +15,7 @@ use super::loader::Loader;
 use super::protections::Observations;
 use super::snapshot::SourceSnapshot;
 use super::summary::{Omission, Summary};
-use super::target::{Oversized, Target, left_closed, precondition};
+use super::target::{Oversized, Target, left_closed};
 use super::users::{AccessPlan, UserArgs};
 use crate::error::{Error, Result};
 
@@ -39,11 +39,6 @@ impl<'a> OfflineMigration<'a> {
         users: UserArgs,
         mut report: impl FnMut(Oversized) -> Result<()>,
     ) -> Result<Self> {
-        if !target.is_upgraded() {
-            return Err(precondition(
-                "a migration from a file needs cluster version 5; run `kvstore cluster upgrade`",
-            ));
-        }
         let snapshot = SourceSnapshot::open(path).await?;
         if is_final {
             target.check_revision(snapshot.revision())?;

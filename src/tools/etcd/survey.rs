@@ -52,11 +52,6 @@ impl<'a> Survey<'a> {
             auth_status: None,
             access: AccessPlan::default(),
         };
-        if !target.is_upgraded() {
-            let reason = "they need cluster version 5; run `kvstore cluster upgrade`";
-            survey.omission = Some(Omission::new("the history, users and roles", reason));
-            return Ok(survey);
-        }
 
         survey.auth_status = source.auth_status().await;
         match SourceSnapshot::download(source).await {

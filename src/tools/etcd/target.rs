@@ -67,11 +67,6 @@ impl Target {
         self.state.revision
     }
 
-    /// True from cluster version 5, which can receive history and passwords.
-    pub(super) const fn is_upgraded(&self) -> bool {
-        self.state.history_bytes_max > 0
-    }
-
     pub(super) const fn history_bytes_max(&self) -> u64 {
         self.state.history_bytes_max
     }

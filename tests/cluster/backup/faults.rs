@@ -8,7 +8,7 @@ use kvstore_net::proto::v1::{PutRequest, put_request};
 use serde_json::Value;
 
 use crate::WAIT_TIMEOUT;
-use crate::operations::upgrade::{at_version, swap_binary, upgrade_test};
+use crate::operations::upgrade::{at_previous_version, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::POLL_INTERVAL;
 use crate::support::scenario::TURN;
@@ -139,10 +139,10 @@ async fn schedule_is_rejected_if_the_nodes_do_not_share_the_target() {
     assert_eq!(cluster.nodes.iter().flat_map(|node| entries(&node.path("target"))).count(), 0);
 }
 
-/// Below cluster version 3, a backup cannot rely on nodes to report which shards they lead.
 async fn backup_is_consistent_during_a_rolling_upgrade_of_five_nodes(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&Setup { nodes: 5, ..at_version(older, "1").shards(8) }).await;
+    let mut cluster =
+        Cluster::start(&Setup { nodes: 5, ..at_previous_version(older).shards(8) }).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     swap_binary(&mut cluster, 0, None).await;
     cluster.done(&["backup", "create", directory.path().to_str().expect("text")]).await;

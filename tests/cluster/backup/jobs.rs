@@ -13,7 +13,6 @@ use tonic::{Code, Status};
 
 use crate::WAIT_TIMEOUT;
 use crate::backup::faults::fill;
-use crate::operations::upgrade::VERSION_MAX;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::POLL_INTERVAL;
 use crate::support::process::Process;
@@ -120,19 +119,12 @@ async fn backup_that_races_the_split_restores() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn schedule_runs_without_jobs_at_cluster_version_2() {
+async fn schedule_runs_on_a_standalone_node() {
     let _turn = TURN.lock().await;
-    let setup = Setup::of(1).with(&[("KVSTORE_BACKUP_URL", "../target"), (VERSION_MAX, "2")]);
+    let setup = Setup::of(1).with(&[("KVSTORE_BACKUP_URL", "../target")]);
     let cluster = Cluster::start(&setup).await;
     fill(&cluster).await;
     cluster.done(&["backup", "schedule", "--every", "31d"]).await;
     let page = list_until(&cluster.nodes[0], |page| page.total > 0).await;
     assert!(page.backups[0].scheduled == Some(true) && page.last_failure.is_none(), "{page:?}");
-}
-
-/// Asserts that below cluster version 3, the first node lists backups but starts none.
-pub(crate) async fn assert_only_listing(cluster: &Cluster) {
-    let status = start(&cluster.nodes[0]).await.expect_err("older nodes would ignore the job");
-    assert!(status.message().contains("version 3"), "{status}");
-    list_until(&cluster.nodes[0], |page| page.running.is_none()).await;
 }

@@ -1,13 +1,9 @@
-//! Backs up a cluster with leases, and restores the backup in every supported and unsupported way.
-
-use std::path::PathBuf;
-use std::process::Command;
+//! Backs up a cluster with leases, and restores the backup whole and by prefix.
 
 use kvstore_net::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, PutRequest, RevokeLeaseRequest, put_request,
 };
 
-use crate::operations::upgrade::{VERSION_MAX, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 use crate::watch::mirror::read;
@@ -27,7 +23,9 @@ async fn stored_keys(cluster: &Cluster) -> Vec<String> {
     read(&cluster.client(0)).await.0.into_keys().collect()
 }
 
-async fn restore_never_makes_leased_keys_permanent(older: PathBuf) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn restore_never_makes_leased_keys_permanent() {
     let _turn = TURN.lock().await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let place = directory.path().to_str().expect("text");
@@ -61,27 +59,10 @@ async fn restore_never_makes_leased_keys_permanent(older: PathBuf) {
         assert_eq!(stored_keys(&target).await, ["detached"]);
     }
 
-    for program in [Setup::of(1).program, older.clone()] {
-        let target =
-            Cluster::start(&Setup { program, ..Setup::of(1).with(&[(VERSION_MAX, "2")]) }).await;
-        let error = target.kvstore(&restore).await.expect_err("the cluster has no leases");
-        assert!(error.contains("leases, which need cluster version 3"), "{error}");
-        // The cluster still serves requests, and a prefix restore omits the leased keys.
-        let output = target.command(&restore).arg("--all").output().expect("the binary runs");
-        let warnings = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.success() && warnings.contains("skipped 8 leased keys"),
-            "{warnings}"
-        );
-        assert_eq!(stored_keys(&target).await, ["detached"]);
-
-        if older != Setup::of(1).program {
-            let current = target.command(&restore);
-            let variables = current.get_envs().filter_map(|(name, value)| Some((name, value?)));
-            let output = Command::new(&older).args(current.get_args()).envs(variables).output();
-            let error = String::from_utf8(output.expect("the binary runs").stderr).expect("text");
-            assert!(error.contains("version 3"), "{error}");
-        }
-    }
+    // A prefix restore omits the leased keys.
+    let target = Cluster::start(&Setup::of(1)).await;
+    let output = target.command(&restore).arg("--all").output().expect("the binary runs");
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && warnings.contains("skipped 8 leased keys"), "{warnings}");
+    assert_eq!(stored_keys(&target).await, ["detached"]);
 }
-upgrade_test!(restore_never_makes_leased_keys_permanent);

@@ -10,7 +10,7 @@ use super::recovery::{recover, run, wait_for_point};
 use super::site::until;
 use crate::harness::program;
 use crate::operations::readiness::put;
-use crate::operations::upgrade::{earlier_release, release_0_5};
+use crate::operations::upgrade::earlier_release;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 
@@ -163,8 +163,7 @@ async fn first_point_after_a_switch_is_restored_without_a_new_backup() {
     assert_eq!(count_keys(&cluster).await, KEYS + 1);
 }
 
-/// If `KVSTORE_TEST_RELEASE_0_5` is set, also checks that release 0.5.0 rejects these points.
-mod points_across_a_switch_need_release_0_6 {
+mod previous_release_reads_points_across_a_switch {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -187,15 +186,6 @@ mod points_across_a_switch_need_release_0_6 {
         for time in [first.as_str(), "latest"] {
             let output = restore(&earlier_release(), time);
             assert!(output.status.success(), "{output:?}");
-        }
-
-        if let Some(binary) = release_0_5() {
-            let before = restore(&binary, &first);
-            assert!(before.status.success(), "{before:?}");
-
-            let after = restore(&binary, "latest");
-            assert!(!after.status.success(), "{after:?}");
-            assert!(String::from_utf8_lossy(&after.stderr).contains("has version 2"), "{after:?}");
         }
     }
 }

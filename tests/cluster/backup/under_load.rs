@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::membership::renewal::{QUICK, renew};
-use crate::operations::upgrade::{at_version, swap_binary, upgrade_test};
+use crate::operations::upgrade::{at_previous_version, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 use crate::watch::mirror::read;
@@ -135,7 +135,7 @@ async fn backups_preserve_write_order_while_leaders_are_killed() {
 /// is then destroyed.
 async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&at_version(older, "1").shards(16).with(&QUICK)).await;
+    let mut cluster = Cluster::start(&at_previous_version(older).shards(16).with(&QUICK)).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let place = directory.path().to_str().expect("text");
     let writer = Writer::start(cluster.client(0), |number| vec![format!("{number:09}")]);
@@ -177,10 +177,8 @@ async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes(older: PathB
 }
 upgrade_test!(destroyed_cluster_is_restored_into_clusters_of_other_sizes);
 
-/// Restores into nodes of an earlier release. Release 0.2.0 can neither load request ids nor pick a
-/// starting version above all earlier versions. The restore must warn if request ids are lost, and
-/// must still not reuse a version.
-async fn restore_into_the_last_release_warns_and_reuses_no_version(older: PathBuf) {
+/// Restores into nodes of an earlier release.
+async fn restore_into_the_last_release_keeps_request_ids_and_reuses_no_version(older: PathBuf) {
     let _turn = TURN.lock().await;
     let setup = Setup { program: older, ..Setup::of(1) };
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -197,8 +195,7 @@ async fn restore_into_the_last_release_warns_and_reuses_no_version(older: PathBu
         let warnings = String::from_utf8_lossy(&restored.stderr);
         assert!(restored.status.success(), "{warnings}");
         target.done(&add).await;
-        let is_applied_twice = target.done(&["get", "hits"]).await != "1";
-        assert_eq!(warnings.contains("request ids"), is_applied_twice, "{warnings}");
+        assert_eq!(target.done(&["get", "hits"]).await, "1", "{warnings}");
         let stored = target.done(&["put", "k", "1", "-o", "json"]).await;
         let stored: Value = serde_json::from_str(&stored).expect("JSON");
         let version = stored["version"].as_u64().expect("a version");
@@ -206,4 +203,4 @@ async fn restore_into_the_last_release_warns_and_reuses_no_version(older: PathBu
         newest = version;
     }
 }
-upgrade_test!(restore_into_the_last_release_warns_and_reuses_no_version);
+upgrade_test!(restore_into_the_last_release_keeps_request_ids_and_reuses_no_version);

@@ -1,10 +1,7 @@
 //! `kvstore batch` stores different TTLs and raw values on multi-shard clusters.
 
-use std::path::PathBuf;
-
 use serde_json::{Value, json};
 
-use crate::operations::upgrade::{at_version, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 
@@ -38,8 +35,3 @@ async fn imports_mixed_entries(setup: &Setup, keys: u64) {
 async fn mixed_entries_are_imported_on_five_nodes() {
     imports_mixed_entries(&Setup::of(5), 2_500).await;
 }
-
-async fn mixed_entries_are_imported_without_transactions(older: PathBuf) {
-    imports_mixed_entries(&at_version(older, "1"), 100).await;
-}
-upgrade_test!(mixed_entries_are_imported_without_transactions);

@@ -1,6 +1,5 @@
 //! An index must survive the split of its shard, and a rolling upgrade.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use kvstore_net::proto::v1::query_service_client::QueryServiceClient;
@@ -11,7 +10,7 @@ use tonic::transport::Channel;
 
 use crate::WAIT_TIMEOUT;
 use crate::data::large_writes::answered;
-use crate::operations::upgrade::{at_version, swap_binary, upgrade_test};
+use crate::operations::migration::{start_at_version_4, start_with_current_binary};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::process::channel;
 use crate::support::scenario::TURN;
@@ -139,31 +138,31 @@ async fn look_up_object(client: &QueryServiceClient<Channel>) -> u64 {
     page.plan.expect("a plan").rows_examined
 }
 
-async fn index_gains_hashed_entries_after_an_upgrade(older: PathBuf) {
-    let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&at_version(older, "4")).await;
-    cluster.kvstore_until_ok(&["index", "create", "by-rank", "--fields", "rank"]).await;
-    store_objects(&cluster, 0).await;
+mod index_gains_hashed_entries_after_a_migration {
+    use super::*;
 
-    // Both releases must write the same rows.
-    swap_binary(&mut cluster, 0, None).await;
-    store_objects(&cluster, 100).await;
-    cluster.kvstore_until_ok(&["cluster", "check"]).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "long"]
+    async fn with_earlier_release() {
+        let _turn = TURN.lock().await;
+        let mut cluster = start_at_version_4().await;
+        cluster.kvstore_until_ok(&["index", "create", "by-rank", "--fields", "rank"]).await;
+        store_objects(&cluster, 0).await;
+        assert!(look_up_object(&connect(&cluster, 0).await).await >= 100);
 
-    swap_binary(&mut cluster, 1, None).await;
-    swap_binary(&mut cluster, 2, None).await;
-    let client = connect(&cluster, 0).await;
-    assert!(look_up_object(&client).await >= 200);
+        cluster.kill_all();
+        (0..3).for_each(|node| start_with_current_binary(&mut cluster, node));
+        cluster.ready().await;
+        store_objects(&cluster, 100).await;
 
-    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
-    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
-    while look_up_object(&client).await > 1 {
-        assert_eq!(read(&client, String::new(), 100).await.0.len(), 200);
-        assert!(Instant::now() < deadline, "the index has no hashed entries");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        let client = connect(&cluster, 0).await;
+        let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+        while look_up_object(&client).await > 1 {
+            assert_eq!(read(&client, String::new(), 100).await.0.len(), 200);
+            assert!(Instant::now() < deadline, "the index has no hashed entries");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        create(&client).await;
+        cluster.kvstore_until_ok(&["cluster", "check"]).await;
     }
-
-    create(&client).await;
-    cluster.kvstore_until_ok(&["cluster", "check"]).await;
 }
-upgrade_test!(index_gains_hashed_entries_after_an_upgrade);

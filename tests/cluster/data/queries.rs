@@ -11,11 +11,10 @@ use kvstore_net::proto::v1::{
 };
 use serde_json::{Value, from_value, json};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::WAIT_TIMEOUT;
 use crate::data::large_writes::answered;
-use crate::operations::upgrade::{at_version, swap_binary, upgrade_test};
+use crate::operations::upgrade::{at_previous_version, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::process::channel;
 use crate::support::scenario::TURN;
@@ -116,8 +115,8 @@ fn first_group() -> Value {
     json!([{"pointer": "/group", "equal": "0"}])
 }
 
-/// Runs the queries that release 0.4.0 supports on all nodes.
-async fn assert_released_queries(cluster: &Cluster) {
+/// Runs queries without options on all nodes.
+async fn assert_plain_queries(cluster: &Cluster) {
     let by_group = keys_by(|number| number % 3);
     assert_eq!(keys(cluster, json!({"orderBy": "/group"})).await, by_group);
     assert_eq!(keys(cluster, json!({"filter": first_group()})).await, by_group[..40]);
@@ -131,7 +130,7 @@ async fn assert_released_queries(cluster: &Cluster) {
     }
 }
 
-/// Runs the queries that need cluster version 5 on all nodes.
+/// Runs queries with options on all nodes.
 async fn assert_queries_with_options(cluster: &Cluster) {
     build(cluster, definition("names", &["-/group", "nocase(/name)"])).await;
     let expected = keys_by(|number| (Reverse(number % 3), number % 2));
@@ -150,7 +149,7 @@ async fn assert_queries_with_options(cluster: &Cluster) {
     }
 }
 
-/// Runs the queries that need cluster version 6 on all nodes.
+/// Runs queries of times and array elements on all nodes.
 async fn assert_queries_of_times_and_elements(cluster: &Cluster) {
     build(cluster, definition("times", &["each(/tags)", "time(/at)"])).await;
     let any = json!([{"pointer": "/tags", "containsAny": "[0,2]"}]);
@@ -164,37 +163,6 @@ async fn assert_queries_of_times_and_elements(cluster: &Cluster) {
     for node in 0..NODES {
         assert_eq!(query(cluster, node, &count).await.count, DOCUMENTS as u64);
     }
-}
-
-/// Asserts that the first node rejects what needs cluster version 5, and reports no statistics.
-async fn assert_options_rejected(cluster: &Cluster) {
-    let client = connect(cluster, 0).await;
-    let gated = |status: Status| {
-        let is_gated =
-            status.code() == Code::FailedPrecondition && status.message().contains("version 5");
-        if is_gated { Ok(()) } else { Err(status) }
-    };
-
-    for request in [
-        json!({"sort": ["/group"]}),
-        json!({"filter": first_group(), "ignoreCase": ["/group"]}),
-        json!({"filter": first_group(), "index": "group"}),
-    ] {
-        let request: QueryRequest = from_value(request).expect("a request");
-        let call = async || gated(client.clone().query(request.clone()).await.expect_err("gated"));
-        answered(call).await.expect("the error names the version");
-    }
-
-    for field in ["-/a", "nocase(/a)", "each(/a)"] {
-        let call = async || {
-            let result = client.clone().create_index(definition("gated", &[field])).await;
-            gated(result.expect_err("gated"))
-        };
-        answered(call).await.expect("the error names the version");
-    }
-
-    let index = await_index(cluster, 0, "group", |index| index.ready).await;
-    assert_eq!((index.size_bytes, index.reads), (None, None));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,17 +192,17 @@ async fn every_node_serves_query_options_and_counts_its_reads() {
 
 async fn queries_agree_during_an_upgrade(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = start(&Setup { nodes: NODES, ..at_version(older, "4") }).await;
+    let mut cluster = start(&Setup { nodes: NODES, ..at_previous_version(older) }).await;
 
     // With one node of either release, that node's only peers run the other release.
     for node in 0..NODES {
         swap_binary(&mut cluster, node, None).await;
-        assert_released_queries(&cluster).await;
-        assert_options_rejected(&cluster).await;
+        assert_plain_queries(&cluster).await;
+        assert_queries_with_options(&cluster).await;
     }
 
     cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     assert_queries_with_options(&cluster).await;
-    assert_released_queries(&cluster).await;
+    assert_plain_queries(&cluster).await;
 }
 upgrade_test!(queries_agree_during_an_upgrade);

@@ -10,7 +10,7 @@ use crate::Inconclusive;
 use crate::backup::jobs;
 use crate::membership::renewal::{QUICK, renew};
 use crate::operations::inspect;
-use crate::operations::upgrade::{VERSION_MAX, upgrade_to_newest};
+use crate::operations::upgrade::{PREVIOUS, VERSION_MAX, upgrade_to_newest};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::mixed::MixedLoad;
 use crate::support::scenario::{Scene, run};
@@ -28,7 +28,7 @@ async fn all_features_work_through_the_life_of_a_cluster() {
         .whole()
         .with(&QUICK)
         .with(&[("KVSTORE_BACKUP_URL", TARGET)])
-        .with(&[(VERSION_MAX, "2"), ("KVSTORE_HASHRING_SPLITAFTER", "0")]);
+        .with(&[(VERSION_MAX, PREVIOUS), ("KVSTORE_HASHRING_SPLITAFTER", "0")]);
     let mut is_done = false;
     run("everything", setup, async |scene: &mut Scene<'_>| {
         if !std::mem::replace(&mut is_done, true) {
@@ -47,8 +47,7 @@ async fn lifecycle(scene: &mut Scene<'_>, mixed: &MixedLoad) -> Result<(), Incon
     cluster.join().await;
     cluster.join().await;
     cluster.all_settle().await;
-    inspect::assert_only_local(cluster).await;
-    upgrade_to_newest(cluster, mixed, 2).await;
+    upgrade_to_newest(cluster, mixed).await;
     inspect::assert_every_node_is_inspectable(cluster).await;
 
     // Adding a fourth node triggers the split of shard 0. That shard loses its leader just as its

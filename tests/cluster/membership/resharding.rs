@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use crate::membership::members::assert_no_repeated_operation_failed;
-use crate::operations::upgrade::{PREVIOUS, at_version, upgrade_test, upgrade_to_newest};
+use crate::operations::upgrade::{at_previous_version, upgrade_test, upgrade_to_newest};
 use crate::support::cluster::Cluster;
 use crate::support::mixed::MixedLoad;
 use crate::support::scenario::{Scene, run};
@@ -16,8 +16,7 @@ async fn reshard(cluster: &mut Cluster, shards: u32) {
 }
 
 async fn sixteen_shards_are_merged_after_an_upgrade(older: PathBuf) {
-    let from = PREVIOUS.parse().expect("a number");
-    let setup = at_version(older, PREVIOUS).shards(16);
+    let setup = at_previous_version(older).shards(16);
     let mut is_done = false;
     let shared = run("upgrade and merge", setup, async |scene: &mut Scene<'_>| {
         if std::mem::replace(&mut is_done, true) {
@@ -26,7 +25,7 @@ async fn sixteen_shards_are_merged_after_an_upgrade(older: PathBuf) {
 
         let mixed = MixedLoad::new(scene.cluster);
         Box::pin(mixed.during(async {
-            upgrade_to_newest(scene.cluster, &mixed, from).await;
+            upgrade_to_newest(scene.cluster, &mixed).await;
             for shards in [3, 1] {
                 reshard(scene.cluster, shards).await;
                 mixed.wait_for_progress().await;

@@ -413,12 +413,3 @@ async fn check_does_not_fill_the_block_cache() {
     let cached = metric(&cluster.nodes[0], r#"kvstore_memory_usage_bytes{kind="cache"}"#).await;
     assert!(cached.is_some_and(|bytes| bytes < 1_500_000), "{cached:?} bytes of 4 MB are cached");
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn check_is_rejected_below_cluster_version_3() {
-    let _turn = TURN.lock().await;
-    let setup = Setup::of(1).whole().with(&[("KVSTORE_CLUSTER_VERSIONMAX", "2")]);
-    let cluster = Cluster::start(&setup).await;
-    let error = cluster.kvstore(&["cluster", "check"]).await.expect_err("the version is 2");
-    assert!(error.contains("FAILED_PRECONDITION") && error.contains("version 3"), "{error}");
-}

@@ -71,19 +71,6 @@ async fn assert_shard_sizes(cluster: &Cluster, node: usize) {
     assert!(listed.shards.len() == 4 && listed.shards.iter().any(|it| it.replicas.len() == 3));
 }
 
-/// Asserts that the first node, in a cluster below version 3, reports only on itself and says why.
-pub(crate) async fn assert_only_local(cluster: &Cluster) {
-    let local = until(
-        async || history(cluster, "").await,
-        |it| it.silent.iter().all(|node| node.reason.contains("version 3")),
-    )
-    .await;
-    assert_eq!(local.silent.len(), cluster.nodes.len() - 1);
-    inspect(cluster, &cluster.nodes[0].name).await.expect("the local node needs no feature");
-    let error = inspect(cluster, &cluster.nodes[1].name).await.expect_err("an older node");
-    assert_eq!(error.code(), Code::FailedPrecondition, "{error}");
-}
-
 /// Waits until the first node serves the status, settings and slow calls of every node.
 pub(crate) async fn assert_every_node_is_inspectable(cluster: &Cluster) {
     for id in cluster.nodes.iter().map(|node| &node.name) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::upgrade::{at_version, swap_binary, upgrade_test};
+use super::upgrade::{at_previous_version, swap_binary, upgrade_test};
 use crate::WAIT_TIMEOUT;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::proxy::{Link, Network};
@@ -84,15 +84,15 @@ async fn broken_link_is_named_by_every_node() {
 
 async fn broken_link_is_named_during_an_upgrade(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&at_version(older, "4").proxied()).await;
+    let mut cluster = Cluster::start(&at_previous_version(older).proxied()).await;
     swap_binary(&mut cluster, 2, None).await;
     let network = open_network(&cluster);
     network.set(0, 1, CUT);
     network.set(1, 0, CUT);
 
     assert_doctor_names_the_broken_link(&cluster).await;
-    let has_own_links = |text: &str| text.contains(r#""unreported":["n1","n2"]"#);
-    run_until(&cluster, 2, &["node", "links", "-o", "json"], has_own_links).await;
+    let has_all_links = |text: &str| text.contains(r#""unreported":[]"#);
+    run_until(&cluster, 2, &["node", "links", "-o", "json"], has_all_links).await;
 }
 upgrade_test!(broken_link_is_named_during_an_upgrade);
 

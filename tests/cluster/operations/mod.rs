@@ -6,6 +6,7 @@ mod counts;
 mod events;
 pub(crate) mod inspect;
 mod links;
+pub(crate) mod migration;
 pub(crate) mod readiness;
 mod retired_logs;
 mod revocation;

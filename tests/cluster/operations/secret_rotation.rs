@@ -1,9 +1,7 @@
-//! Rotates the cluster secret of a cluster without TLS, and upgrades one whose file has comments.
+//! Rotates the cluster secret of a cluster without TLS.
 
-use std::path::PathBuf;
 use std::time::Instant;
 
-use super::upgrade::{at_version, swap_binary, upgrade_test};
 use crate::WAIT_TIMEOUT;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::POLL_INTERVAL;
@@ -89,23 +87,3 @@ async fn doctor_until(cluster: &Cluster, is_expected: impl Fn(&str) -> bool) -> 
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
-
-/// At cluster version 6, nodes accept the whole first line as the secret, even if that is a comment.
-async fn comment_in_the_secret_file_does_not_split_an_upgrade(older: PathBuf) {
-    let _turn = TURN.lock().await;
-    let comment = "\u{feff}# production";
-    let mut cluster = Cluster::start(&at_version(older, "6").whole()).await;
-    restart_all(&mut cluster, &[comment, OLD]).await;
-
-    for node in 0..3 {
-        swap_binary(&mut cluster, node, None).await;
-        cluster.settles(&["n1", "n2", "n3"]).await;
-    }
-    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
-    cluster.settles(&["n1", "n2", "n3"]).await;
-
-    // From now on, the comment admits nobody.
-    restart(&mut cluster, 2, &[comment, NEW]);
-    cluster.logs(2, "the cluster secrets differ").await;
-}
-upgrade_test!(comment_in_the_secret_file_does_not_split_an_upgrade);

@@ -6,11 +6,12 @@ use serde_json::Value;
 
 use crate::Inconclusive;
 use crate::membership::members::assert_no_repeated_operation_failed;
+use crate::operations::inspect;
 use crate::support::cluster::{Cluster, Setup};
+use crate::support::document_calls;
 use crate::support::mixed::MixedLoad;
 use crate::support::process::current_program;
 use crate::support::scenario::{OPERATIONS_BETWEEN, Scene, TURN, run};
-use crate::support::version_gates;
 
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
@@ -52,19 +53,14 @@ pub(crate) fn earlier_release() -> PathBuf {
     PathBuf::from(path)
 }
 
-/// Three nodes that run `program`, and are limited to a cluster version.
-pub(crate) fn at_version(program: PathBuf, version: &'static str) -> Setup {
-    Setup { program, ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
+/// Three nodes that run `program`, and are limited to the previous release's cluster version.
+pub(crate) fn at_previous_version(program: PathBuf) -> Setup {
+    Setup { program, ..Setup::of(3).with(&[(VERSION_MAX, PREVIOUS)]) }
 }
 
 /// Returns the binary of release 0.2.0 if `KVSTORE_TEST_RELEASE_0_2` names it, as in `.ci/soak`.
 pub(crate) fn release_0_2() -> Option<PathBuf> {
     std::env::var_os("KVSTORE_TEST_RELEASE_0_2").map(PathBuf::from)
-}
-
-/// Returns the binary of release 0.5.0 if `KVSTORE_TEST_RELEASE_0_5` names it, as in `.ci/soak`.
-pub(crate) fn release_0_5() -> Option<PathBuf> {
-    std::env::var_os("KVSTORE_TEST_RELEASE_0_5").map(PathBuf::from)
 }
 
 /// Restarts a node with the current binary, or with `older` if given.
@@ -76,48 +72,36 @@ pub(crate) async fn swap_binary(cluster: &mut Cluster, node: usize, older: Optio
     cluster.ready().await;
 }
 
-/// Upgrades a cluster of version `from` node by node under load, and then raises its version.
-pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, from: u64) {
-    wait_for_version(cluster, from).await;
+/// Upgrades a cluster of the previous version node by node under load, and then raises its version.
+pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad) {
+    wait_for_version(cluster, NEWEST - 1).await;
     for node in 0..cluster.nodes.len() {
         mixed.wait_for_progress().await;
-        assert_eq!(version(cluster).await, from);
+        assert_eq!(version(cluster).await, NEWEST - 1);
         swap_binary(cluster, node, None).await;
-        if from < 6 {
-            version_gates::assert_version_6_rejected(cluster, node).await;
-        }
         if node == 0 {
-            if from < 4 {
-                version_gates::assert_queries_rejected(cluster).await;
-            }
-            if from < 3 {
-                version_gates::assert_rejected(cluster).await;
-            } else {
-                version_gates::assert_accepted(cluster).await;
-            }
+            document_calls::assert_accepted(cluster).await;
+            inspect::assert_all_nodes(cluster).await;
         }
     }
 
     mixed.wait_for_progress().await;
-    if from < 4 {
-        version_gates::assert_cordon_rejected(cluster).await;
-    }
     // Retry, because a node reports its new version to the cluster shortly after it becomes ready.
     cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     cluster.set_for_new_nodes(VERSION_MAX, "0");
     mixed.wait_for_progress().await;
     assert_eq!(version(cluster).await, NEWEST);
-    version_gates::assert_accepted(cluster).await;
+    document_calls::assert_accepted(cluster).await;
+    inspect::assert_all_nodes(cluster).await;
 }
 
-async fn upgrade_under_mixed_load(older: PathBuf, version_max: &'static str) {
-    let from = version_max.parse().expect("a number");
-    let setup = at_version(older, version_max);
+async fn previous_release_upgrades_under_mixed_load(older: PathBuf) {
+    let setup = at_previous_version(older);
     let mut is_done = false;
     let shared = run("rolling upgrade", setup, async |scene: &mut Scene<'_>| {
         if !std::mem::replace(&mut is_done, true) {
             let mixed = MixedLoad::new(scene.cluster);
-            Box::pin(mixed.during(upgrade_to_newest(scene.cluster, &mixed, from))).await;
+            Box::pin(mixed.during(upgrade_to_newest(scene.cluster, &mixed))).await;
 
             // The two releases must have applied every entry with the same result.
             scene.cluster.done(&["cluster", "check"]).await;
@@ -126,21 +110,10 @@ async fn upgrade_under_mixed_load(older: PathBuf, version_max: &'static str) {
     });
     assert_no_repeated_operation_failed(&shared.await);
 }
-
-async fn previous_release_upgrades_under_mixed_load(older: PathBuf) {
-    Box::pin(upgrade_under_mixed_load(older, PREVIOUS)).await;
-}
 upgrade_test!(previous_release_upgrades_under_mixed_load);
 
-/// A cluster whose version was not raised after its last upgrade must still reject the features of
-/// version 6.
-async fn version_5_upgrades_under_mixed_load(older: PathBuf) {
-    Box::pin(upgrade_under_mixed_load(older, "5")).await;
-}
-upgrade_test!(version_5_upgrades_under_mixed_load);
-
 async fn upgrade_and_rollback_under_load_are_linearizable(older: PathBuf) {
-    let setup = at_version(older.clone(), PREVIOUS);
+    let setup = at_previous_version(older.clone());
     let mut is_done = false;
     let shared = run("upgrade and rollback", setup, async |scene: &mut Scene<'_>| {
         if std::mem::replace(&mut is_done, true) {
@@ -165,7 +138,7 @@ async fn upgrade_and_rollback_under_load_are_linearizable(older: PathBuf) {
 }
 upgrade_test!(upgrade_and_rollback_under_load_are_linearizable);
 
-async fn version(cluster: &Cluster) -> u64 {
+pub(crate) async fn version(cluster: &Cluster) -> u64 {
     let told = cluster.kvstore(&["cluster", "upgrade", "--output", "json"]).await;
     let told: Value = serde_json::from_str(&told.expect("it answers")).expect("JSON");
     told["version"].as_u64().expect("a number")
@@ -173,23 +146,27 @@ async fn version(cluster: &Cluster) -> u64 {
 
 async fn new_features_are_enabled_after_the_last_node_is_upgraded(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(VERSION_MAX, "1")])).await;
-    let count = ["txn", "--add", "visits=1"];
-    let refusal = cluster.kvstore(&count).await.expect_err("all nodes are old");
-    assert!(refusal.contains("transactions need version 2 of the cluster"), "{refusal}");
+    let mut cluster = Cluster::start(&at_previous_version(older.clone()).whole()).await;
+    wait_for_version(&cluster, NEWEST - 1).await;
     for node in 0..3 {
-        assert_eq!(version(&cluster).await, 1);
+        // Below version 8, `keep_ttl` creates a missing key.
+        cluster.done(&["put", &format!("missing/{node}"), "1", "--keep-ttl"]).await;
+        assert_eq!(version(&cluster).await, NEWEST - 1);
         swap_binary(&mut cluster, node, None).await;
         if node < 2 {
-            let refusal = cluster.kvstore(&["cluster", "upgrade", "--now"]).await;
-            let refusal = refusal.expect_err("the last node is old");
-            assert!(refusal.contains("the cluster stays at version 1"), "{refusal}");
+            // The command succeeds without effect until the node has reported its release.
+            let deadline = std::time::Instant::now() + crate::WAIT_TIMEOUT;
+            let is_refused = |error: String| error.contains("the cluster stays at version 7");
+            while !cluster.kvstore(&["cluster", "upgrade", "--now"]).await.is_err_and(is_refused) {
+                assert!(std::time::Instant::now() < deadline, "the last node is old");
+            }
         }
     }
     // A node announces its supported cluster version shortly after it is ready.
     cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     assert_eq!(version(&cluster).await, NEWEST);
-    assert_eq!(cluster.kvstore(&count).await.expect("it is done").trim(), "visits\t1");
+    let error = cluster.kvstore(&["put", "missing", "1", "--keep-ttl"]).await.expect_err("strict");
+    assert!(error.contains("KEY_NOT_FOUND"), "{error}");
 
     // Each node persists the cluster version, so that an older binary refuses to start.
     let noted = async |node: usize| {
@@ -215,7 +192,7 @@ upgrade_test!(new_features_are_enabled_after_the_last_node_is_upgraded);
 /// A node of the previous release would reject the write while applying it, and so diverge.
 async fn full_tenant_may_shrink_a_value_only_after_the_upgrade(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&at_version(older, "7").whole()).await;
+    let mut cluster = Cluster::start(&at_previous_version(older).whole()).await;
     let (large, small) = ("7".repeat(600), "7".repeat(100));
     cluster.kvstore_until_ok(&["history", "enable", "--prefix=t/"]).await;
     cluster.kvstore_until_ok(&["quota", "set", "--prefix=t/", "--max-bytes=1000"]).await;
@@ -236,7 +213,7 @@ async fn full_tenant_may_shrink_a_value_only_after_the_upgrade(older: PathBuf) {
 }
 upgrade_test!(full_tenant_may_shrink_a_value_only_after_the_upgrade);
 
-/// Key groups give a new cluster version 3 before its members have reported their releases.
+/// Key groups give a new cluster version 7 before its members have reported their releases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn new_cluster_with_key_groups_reaches_the_newest_version() {
@@ -247,7 +224,7 @@ async fn new_cluster_with_key_groups_reaches_the_newest_version() {
     wait_for_version(&cluster, NEWEST).await;
 }
 
-async fn wait_for_version(cluster: &Cluster, expected: u64) {
+pub(crate) async fn wait_for_version(cluster: &Cluster, expected: u64) {
     let deadline = std::time::Instant::now() + crate::WAIT_TIMEOUT;
     while version(cluster).await != expected {
         assert!(std::time::Instant::now() < deadline, "the cluster version is not {expected}");

@@ -1,5 +1,5 @@
-//! A workload of batches, transactions, retries, range deletes, TTLs, snapshots and a watch, and from
-//! cluster version 3 of patches and leases. It runs alongside the single-key workload of `scenario`.
+//! A workload of batches, transactions, retries, range deletes, TTLs, snapshots, patches, leases and a
+//! watch. It runs alongside the single-key workload of `scenario`.
 //! The simulation in `tests/simulation/everything` checks the same guarantees in more depth.
 
 use std::cell::{Cell, RefCell};
@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
-use kvstore_core::cluster::Capability;
 use kvstore_net::proto::v1::{
-    BatchPutRequest, Consistency, DeleteRangeRequest, GetLeaseRequest, GetRingRequest,
-    GrantLeaseRequest, PatchRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest,
-    TxnRequest, TxnResponse, item, patch_request,
+    BatchPutRequest, Consistency, DeleteRangeRequest, GetLeaseRequest, GrantLeaseRequest,
+    PatchRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest, TxnRequest, TxnResponse,
+    item, patch_request,
 };
 use kvstore_net::{Client, Failure};
 use serde_json::json;
@@ -204,10 +203,7 @@ impl MixedLoad {
         store(&expiring).await;
         self.expiring.borrow_mut().extend(expiring.entries.into_keys());
 
-        let ring = until_ok(async || client.get_ring(GetRingRequest {}).await).await;
-        if ring.cluster_version >= Capability::Leases.since() {
-            Box::pin(join(self.patch(client, number), self.lease(client, number))).await;
-        }
+        Box::pin(join(self.patch(client, number), self.lease(client, number))).await;
 
         self.rounds.borrow_mut().push(Round { batch: old, transfer, response });
         let earlier = rand::random_range(0..self.rounds.borrow().len());

@@ -6,6 +6,7 @@
 
 pub(crate) mod client;
 pub(crate) mod cluster;
+pub(crate) mod document_calls;
 pub(crate) mod load;
 pub(crate) mod mixed;
 pub(crate) mod nemesis;
@@ -14,4 +15,3 @@ pub(crate) mod process;
 pub(crate) mod proxy;
 pub(crate) mod scenario;
 pub(crate) mod statistics;
-pub(crate) mod version_gates;

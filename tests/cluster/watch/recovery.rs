@@ -9,7 +9,7 @@ use kvstore_net::proto::v1::{Consistency, PutRequest, RangeRequest, WatchRequest
 use tokio::time::{sleep, timeout};
 
 use crate::WAIT_TIMEOUT;
-use crate::operations::upgrade::{VERSION_MAX, swap_binary, upgrade_test};
+use crate::operations::upgrade::{PREVIOUS, VERSION_MAX, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::process::channel;
 use crate::support::scenario::TURN;
@@ -106,11 +106,9 @@ async fn rollback_resets_only_the_tokens_of_the_lost_history() {
 async fn tokens_work_on_every_node_during_a_rolling_upgrade(older: PathBuf) {
     let _turn = TURN.lock().await;
     let setup = Setup { program: older, ..Setup::of(4).shards(4) };
-    let mut cluster = Cluster::start(&setup.with(&[(VERSION_MAX, "2")])).await;
+    let mut cluster = Cluster::start(&setup.with(&[(VERSION_MAX, PREVIOUS)])).await;
     let mut token = snapshot_token(&cluster).await;
     for step in 0..=4 {
-        // The first two characters encode the format byte.
-        assert!(step == 4 || token.as_str() < "Ag", "{token} does not have format 1");
         if step < 4 {
             swap_binary(&mut cluster, step, None).await;
         } else {
@@ -121,7 +119,6 @@ async fn tokens_work_on_every_node_during_a_rolling_upgrade(older: PathBuf) {
             token = resume(&cluster, node, &token, KEYS).await.expect("no reset");
         }
     }
-    assert!(token.as_str() >= "Ag", "{token} does not have format 2");
 }
 upgrade_test!(tokens_work_on_every_node_during_a_rolling_upgrade);
 

@@ -97,20 +97,15 @@ async fn invalid_requests_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_clusters_and_etcd_mode_name_the_alternative() {
-    for (settings, advice) in [
-        (&["kvstore.cluster.version-max=5"][..], "kvstore cluster upgrade"),
-        (&["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"], "--rev"),
-    ] {
-        let node = TestNode::with(settings).await;
-        let is_rejected = || async {
-            let request = reqwest::Client::new().post(node.url("/api/v1/history/enable"));
-            let response = request.json(&json!({"prefix": "c/"})).send().await.expect("a response");
-            assert!(!response.status().is_success());
-            response.text().await.expect("a body").contains(advice)
-        };
-        eventually("the error has advice", is_rejected).await;
-    }
+async fn etcd_mode_names_the_alternative() {
+    let node = TestNode::with(&["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"]).await;
+    let is_rejected = || async {
+        let request = reqwest::Client::new().post(node.url("/api/v1/history/enable"));
+        let response = request.json(&json!({"prefix": "c/"})).send().await.expect("a response");
+        assert!(!response.status().is_success());
+        response.text().await.expect("a body").contains("--rev")
+    };
+    eventually("the error has advice", is_rejected).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -92,27 +92,18 @@ async fn full_restore_recreates_the_indexes_that_the_cluster_accepts() {
     succeed(&split, &format!("{restore} --all --existing keep"));
     assert_indexed(&split).await;
 
-    let previous = TestNode::with(&["kvstore.cluster.version-max=4"]).await;
-    let err = cli(&previous, &restore).err;
-    assert!(err.contains("not restored: index by-tenant") && err.contains("version 5"), "{err}");
-    assert_indexed(&previous).await;
-
     let conflicting = TestNode::start().await;
     succeed(&conflicting, "index create by-rank --prefix ranked/ --fields other");
-    let older = TestNode::with(&["kvstore.cluster.version-max=3"]).await;
-    for (node, created) in [(&conflicting, 1), (&older, 0)] {
-        let Ended { code, out, err } = cli(node, &format!("{restore} -o json"));
-        assert_eq!(code, 0, "{err}");
-        assert!(err.contains("not restored: index by-rank") && err.contains(CREATE), "{err}");
+    let Ended { code, out, err } = cli(&conflicting, &format!("{restore} -o json"));
+    assert_eq!(code, 0, "{err}");
+    assert!(err.contains("not restored: index by-rank") && err.contains(CREATE), "{err}");
 
-        let report: Value = serde_json::from_slice(&out).expect("JSON");
-        assert_eq!(report["indexes"], created);
-        assert_eq!(report["leftOut"], json!(["indexes"]));
-        assert_eq!(cli(node, "count").done().trim(), "3");
-        succeed(node, "cluster check");
-    }
+    let report: Value = serde_json::from_slice(&out).expect("JSON");
+    assert_eq!(report["indexes"], 1);
+    assert_eq!(report["leftOut"], json!(["indexes"]));
+    assert_eq!(cli(&conflicting, "count").done().trim(), "3");
+    succeed(&conflicting, "cluster check");
     assert_eq!(list(&conflicting).await[0].fields, ["/other"]);
-    succeed(&older, &format!("backup create {target} --name older"));
 
     source.stop().await;
     let dump = run(program().args(["engine", "dump"]).arg(source.data()), b"").done();
@@ -120,7 +111,7 @@ async fn full_restore_recreates_the_indexes_that_the_cluster_accepts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_keeps_a_pattern_or_leaves_its_index_out() {
+async fn restore_keeps_the_pattern_of_an_index() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let target = directory.path().display();
     let source = TestNode::start().await;
@@ -135,9 +126,4 @@ async fn restore_keeps_a_pattern_or_leaves_its_index_out() {
     assert_eq!(list(&split).await[0].pattern, "t:*:o:");
     assert_eq!(cli(&split, "ls t:a:o: --order-by at --as-time at").done(), "t:a:o:2\nt:a:o:1\n");
     succeed(&split, "cluster check");
-
-    let previous = TestNode::with(&["kvstore.cluster.version-max=5"]).await;
-    let Ended { code, err, .. } = cli(&previous, &restore);
-    assert!(code == 0 && err.contains("--pattern 't:*:o:'") && err.contains("version 6"), "{err}");
-    assert_eq!(list(&previous).await, []);
 }

@@ -77,10 +77,6 @@ async fn full_tenant_is_reported_and_stays_full_after_restarts_and_restores() {
     succeed(&restored, "quota set --prefix t:acme: --max-keys 13");
     succeed(&restored, "put t:acme:more 1");
 
-    let older = TestNode::with(&["kvstore.cluster.version-max=5"]).await;
-    let Ended { code, err, .. } = cli(&older, &restore);
-    assert!(code == 0 && err.contains("not restored: the quota of"), "{err}");
-
     node.stop().await;
     std::fs::remove_dir_all(node.data()).expect("removable");
     let copy =

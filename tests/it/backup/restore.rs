@@ -112,9 +112,6 @@ async fn node_copy_keeps_leases_and_indexes() {
     fs::remove_dir_all(node.data()).expect("removable");
 
     let copy = copies.path().join("copy");
-    let restore = ["backup", "restore", path_text(&copy), "--set", "kvstore.cluster.version-max=3"];
-    let error = run(program().args(restore).arg("--data-dir").arg(node.data()), b"").failed(1);
-    assert!(error.contains("has indexes, which need cluster version 5"), "{error}");
 
     restore_copy(&copy, &node.data(), 4).done();
     node.open().await;

@@ -82,22 +82,6 @@ async fn repeated_command_does_not_end_a_grace_period_unasked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_history_commands_work_at_cluster_version_6() {
-    let node = TestNode::with(&["kvstore.cluster.version-max=6"]).await;
-    let run = |line: &str| cli(&node, line);
-    run("history enable --prefix config/").done();
-    put_versions(&node, "config/a", 2);
-
-    let lower = "history enable --prefix config/ --versions 5";
-    assert!(run(lower).failed(2).contains("an unknown number of past versions"));
-    run(&format!("{lower} --yes")).done();
-    assert_eq!(policy(&node)["versions"], 5);
-
-    assert!(run("history purge --prefix config/ --yes").failed(1).contains("cluster version 7"));
-    assert_eq!(run("history purge config/a --yes").done(), "purged 1 past version\n");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purge_of_a_folder_fails_and_names_the_prefix_option() {
     let node = TestNode::start().await;
     let run = |line: &str| cli(&node, line);

@@ -1,12 +1,9 @@
 //! Tests the CLI's patches, TTL updates, queries and leases against a node.
 
-use axum::body::Body;
-use http::{HeaderMap, HeaderName, HeaderValue};
-use http_body_util::BodyExt as _;
 use serde_json::json;
 
 use crate::cli::lock::Running;
-use crate::support::cli::{Ended, kvstore, program, run};
+use crate::support::cli::{Ended, kvstore};
 use crate::support::node::TestNode;
 
 /// Runs a command line whose arguments contain no spaces.
@@ -161,42 +158,4 @@ async fn import_never_makes_a_leased_key_permanent() {
         assert!(run("get a -o json").json()["ttl"].is_u64());
         assert!(run("get b -o json").json()["ttl"].is_null());
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_fields_are_never_sent_to_an_old_node() {
-    // The mock answers every call with an empty message, which for GetRing means version 0.
-    let respond = || async {
-        let trailers =
-            HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
-        let body = Body::from(vec![0_u8; 5]).with_trailers(async { Some(Ok(trailers)) });
-        ([("content-type", "application/grpc")], Body::new(body))
-    };
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
-    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
-    let call =
-        |line: &str| run(program().args(line.split(' ')).args(["--endpoint", &address]), b"");
-    call("put k 1").done();
-    std::thread::scope(|scope| {
-        for line in [
-            "put k 1 --lease 1",
-            "put k 1 --keep-ttl",
-            "get k --pointer a",
-            "range --delimiter /",
-            "range --where a=1",
-            "range --fields a",
-            "scan --where a=1",
-            "scan --fields a",
-            "watch --where a=1",
-            "txn --add k=1 --add-ttl 1",
-            "txn --add-field k=a=1",
-            "txn --if-lease k=1 --get k",
-            "txn --if-absent k --else-put k=1 --lease 1",
-        ] {
-            scope.spawn(move || {
-                assert!(call(line).failed(1).contains("cluster version 3"), "{line}");
-            });
-        }
-    });
 }

@@ -1,5 +1,6 @@
 //! Data and messages of earlier releases.
 
+mod migration;
 mod raft_bytes;
 pub(crate) mod released_data;
 mod released_features;

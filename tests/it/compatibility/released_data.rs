@@ -143,7 +143,7 @@ impl Node {
         format!("http://127.0.0.1:{}", self.grpc)
     }
 
-    async fn range(
+    pub(super) async fn range(
         &self,
         consistency: Consistency,
     ) -> Result<BTreeMap<String, Document>, Box<dyn std::error::Error>> {
@@ -161,14 +161,18 @@ impl Node {
 
 /// Starts the cluster whose data directories are `n1` to `n3` in `directory`, at new addresses.
 pub(super) fn start_members(directory: &Path) -> [Node; 3] {
-    let members = ["n1", "n2", "n3"].map(|name| (name, free_port()));
-    let addresses = members.map(|(name, port)| format!("{name}=127.0.0.1:{port}")).join(",");
+    let ports = [(); 3].map(|()| free_port());
+    [0, 1, 2].map(|index| start_member(directory, ports, index))
+}
 
-    members.map(|(name, port)| {
-        let settings =
-            [format!("kvstore.cluster.members={addresses}"), format!("kvstore.node.id={name}")];
-        Node::start(&directory.join(name), port, &settings)
-    })
+/// Starts the member at `index` of that cluster, whose members listen on `ports`.
+pub(super) fn start_member(directory: &Path, ports: [u16; 3], index: usize) -> Node {
+    let addresses = [0, 1, 2].map(|it| format!("n{}=127.0.0.1:{}", it + 1, ports[it])).join(",");
+    let name = format!("n{}", index + 1);
+
+    let settings =
+        [format!("kvstore.cluster.members={addresses}"), format!("kvstore.node.id={name}")];
+    Node::start(&directory.join(name), ports[index], &settings)
 }
 
 /// Returns the documents without their versions, which differ between clusters.

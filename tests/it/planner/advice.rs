@@ -297,26 +297,21 @@ async fn advice_makes_random_queries_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn advice_has_the_tested_fields_that_the_cluster_version_allows() {
-    let mut query = json!({
+async fn advice_has_the_tested_fields() {
+    let query = json!({
         "filter": [{"pointer": "/".repeat(300), "equal": 1}],
         "membership": [{"pointer": "/s", "oneOf": [1, 2]}, {"pointer": "/tags", "contains": "x"}],
-        "orderBy": "/n",
+        "sort": ["-/n", "/name"],
+        "ignoreCase": ["/tags", "/name"],
         "prefix": "tenants/acme/orders/",
     });
-    let check = async |node: TestNode, query: &Value, fields: Value| {
-        let client = RestClient::of(&node);
-        follow(&node.grpc_url(), command(&client.query(query).await.expect_err("no index")));
-        client.query(query).await.expect("the index fits");
-        assert_eq!(client.indexes().await[0]["fields"], fields);
-    };
-    check(TestNode::with(&["kvstore.cluster.version-max=4"]).await, &query, json!(["/n"])).await;
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
 
-    query["orderBy"] = Value::Null;
-    query["sort"] = json!(["-/n", "/name"]);
-    query["ignoreCase"] = json!(["/tags", "/name"]);
+    follow(&node.grpc_url(), command(&client.query(&query).await.expect_err("no index")));
+    client.query(&query).await.expect("the index fits");
     let fields = json!(["nocase(each(/tags))", "/s", "-/n", "nocase(/name)"]);
-    check(TestNode::start().await, &query, fields).await;
+    assert_eq!(client.indexes().await[0]["fields"], fields);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -87,7 +87,7 @@ impl FakeCluster {
             nodes: vec![node(1), node(2)],
             placements: (0..shards).map(placement).collect(),
             key_groups: None,
-            cluster_version: 3,
+            cluster_version: 7,
         };
         let (users, meta_group, access) = (Arc::default(), Arc::default(), Arc::default());
         let ring = Mutex::new(Arc::new(ring));
@@ -169,12 +169,8 @@ impl ClusterAdmin for FakeCluster {
         self.note(format!("{change:?}"), settings)
     }
 
-    fn check_capability(&self, capability: kvstore_core::cluster::Capability) -> Result<()> {
-        if capability.since() > self.ring.lock().cluster_version {
-            let reason = kvstore_core::error::Reason::FailedPrecondition;
-            return Err(kvstore_core::error::Error::new(reason, capability.name()));
-        }
-        Ok(())
+    fn version(&self) -> Result<u32> {
+        Ok(self.ring.lock().cluster_version)
     }
 
     fn finish_upgrade(&self) -> ClusterFuture<u32> {

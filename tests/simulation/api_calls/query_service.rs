@@ -18,7 +18,6 @@ const DOCUMENTS: [(&str, &str); 5] = [
 
 async fn orders() -> Bench {
     let bench = Bench::new(FakeCluster::new(SHARDS));
-    bench.cluster.change(|ring| ring.cluster_version = 4);
     for (key, text) in DOCUMENTS {
         let content = Some(put_request::Content::Value(text.to_owned()));
         bench.kv().put(PutRequest { content, ..put(key) }).await.expect("stored");
@@ -152,50 +151,22 @@ async fn empty_range_reveals_nothing_about_indexes() {
 }
 
 #[tokio::test]
-async fn options_need_version_5_but_every_response_has_the_query_version() {
+async fn case_can_be_ignored_and_every_response_has_the_query_version() {
     let bench = orders().await;
     let filter = [json!({"pointer": "/status", "equal": "\"OPEN\""})];
     let folded = json!({"filter": filter, "ignoreCase": ["/status"]});
 
     assert_eq!(query(&bench, &json!({})).await.expect("a page").query_version, 3);
-    for request in [&json!({"sort": ["/n"]}), &json!({"index": "i"}), &folded] {
-        let status = query(&bench, request).await.expect_err("the cluster version is 4");
-        assert_eq!(status.code(), tonic::Code::FailedPrecondition);
-        assert!(status.message().contains("version 5"), "{request}: {status}");
-    }
-
-    bench.cluster.change(|ring| ring.cluster_version = 5);
     assert_eq!(keys(&query(&bench, &folded).await.expect("a page")), "o/1");
 }
 
 #[tokio::test]
-async fn times_and_contains_any_need_version_6() {
+async fn times_and_contains_any_are_accepted() {
     let bench = orders().await;
     let timed = json!({"filter": [{"pointer": "/at", "exists": true}], "asTime": ["/at"]});
     let any = json!({"membership": [{"pointer": "/tags", "containsAny": "[1]"}]});
 
     for request in [timed, any] {
-        bench.cluster.change(|ring| ring.cluster_version = 5);
-        let status = query(&bench, &request).await.expect_err("the cluster version is 5");
-        assert!(status.message().contains("version 6"), "{request}: {status}");
-
-        bench.cluster.change(|ring| ring.cluster_version = 6);
         query(&bench, &request).await.expect("a page");
-    }
-}
-
-#[tokio::test]
-async fn older_cluster_version_is_named_in_the_error() {
-    let bench = orders().await;
-    bench.cluster.change(|ring| ring.cluster_version = 3);
-
-    for (method, path) in [
-        (Method::GET, "/api/v1/query"),
-        (Method::GET, "/api/v1/indexes"),
-        (Method::DELETE, "/api/v1/indexes/x"),
-    ] {
-        let (status, _, body) = bench.rest(method, path, None).await;
-        let body = String::from_utf8_lossy(&body);
-        assert!(status == StatusCode::BAD_REQUEST && body.contains("version 4"), "{path}: {body}");
     }
 }

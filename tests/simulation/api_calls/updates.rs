@@ -40,9 +40,7 @@ async fn unary_updates_keep_what_they_do_not_change() {
 
 #[tokio::test]
 async fn errors_name_the_operation_and_the_pointer_and_change_nothing() {
-    let cluster = FakeCluster::new(SHARDS);
-    cluster.change(|ring| ring.cluster_version = 7);
-    let bench = Bench::new(cluster);
+    let bench = Bench::new(FakeCluster::new(SHARDS));
     post(&bench, PUT, json!({"key": "k", "value": r#"{"a":"x"}"#})).await;
     post(&bench, PUT, json!({"key": "raw", "raw": "AA=="})).await;
     let before = read(&bench, "k").await;
@@ -111,35 +109,4 @@ async fn cross_shard_updates_are_atomic() {
     for position in 0..keys.len() {
         assert_eq!(response["results"][position]["get"]["item"]["lease"], lease, "{response}");
     }
-}
-
-#[tokio::test]
-async fn commands_that_older_nodes_cannot_decode_need_cluster_version_3() {
-    let cluster = FakeCluster::new(SHARDS);
-    cluster.change(|ring| ring.cluster_version = 2);
-    let bench = Bench::new(cluster);
-    for (path, body) in [
-        ("touch", json!({"key": "k"})),
-        ("patch", json!({"key": "k", "merge": "{}"})),
-        (PUT, json!({"key": "k", "value": "1", "keepTtl": true})),
-        (PUT, json!({"key": "k", "value": "1", "lease": 1})),
-        ("txn", json!({"otherwise": [{"add": {"key": "k", "ttl": 1}}]})),
-        ("txn", json!({"operations": [{"add": {"key": "k", "pointer": "/a"}}]})),
-        ("txn", json!({"conditions": [{"key": "k", "lease": 1}]})),
-        ("txn", json!({"conditions": [{"key": "k", "field": {"exists": true}}]})),
-    ] {
-        let error = post(&bench, path, body).await;
-        assert_eq!(error["details"][0]["reason"], "FAILED_PRECONDITION", "{error}");
-    }
-    let add = json!({"operations": [{"add": {"key": "k", "by": 1}}]});
-    assert_eq!(post(&bench, "txn", add).await["succeeded"], true);
-}
-
-#[tokio::test]
-async fn if_exists_needs_cluster_version_7_because_older_nodes_ignore_it() {
-    let cluster = FakeCluster::new(SHARDS);
-    cluster.change(|ring| ring.cluster_version = 6);
-    let error =
-        post(&Bench::new(cluster), PUT, json!({"key": "k", "value": "1", "ifExists": true})).await;
-    assert_eq!(error["details"][0]["reason"], "FAILED_PRECONDITION", "{error}");
 }

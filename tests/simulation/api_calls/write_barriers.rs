@@ -119,28 +119,21 @@ fn simultaneous_snapshots_and_backups_do_not_block_each_other() {
     }
 }
 
-/// This test also covers cluster version 2, where only one snapshot or backup at a time may pause
-/// writes.
 #[test]
 #[ignore = "long"]
 fn stream_of_snapshots_pauses_writes_for_a_tenth_of_the_time_and_starves_nobody() {
-    for (version_max, snapshot_max) in [(None, PAUSE_MAX), (Some(2), 4 * PAUSE_MAX)] {
-        run(Shape { version_max, ..split(3, 6) }, async |nodes| {
-            assert_eq!(nodes.leader_route(0).barrier().is_mixed(), version_max.is_some());
-            let backup = async {
-                sleep(Duration::from_secs(1)).await;
-                nodes.backup(1).await
-            };
-            let both = join(nodes.stream_snapshots(Duration::from_secs(3)), backup);
-            let ((snapshot, backup), impact) = nodes.measure(both).await;
-            assert!(impact.slowest_put < PUT_MAX, "{version_max:?}: {impact:?}");
-            assert!((0.05..0.13).contains(&impact.paused), "{version_max:?}: {impact:?}");
-            assert!(
-                snapshot.max(backup) < snapshot_max,
-                "{version_max:?}: {snapshot:?} {backup:?}"
-            );
-        });
-    }
+    run(split(3, 6), async |nodes| {
+        let backup = async {
+            sleep(Duration::from_secs(1)).await;
+            nodes.backup(1).await
+        };
+        let both = join(nodes.stream_snapshots(Duration::from_secs(3)), backup);
+        let ((snapshot, backup), impact) = nodes.measure(both).await;
+
+        assert!(impact.slowest_put < PUT_MAX, "{impact:?}");
+        assert!((0.05..0.13).contains(&impact.paused), "{impact:?}");
+        assert!(snapshot.max(backup) < PAUSE_MAX, "{snapshot:?} {backup:?}");
+    });
 }
 
 /// On a slow network, each snapshot pauses writes for a long time. The rate limit on these pauses

@@ -43,12 +43,6 @@ fn assert_found_by(bug: Bug, run: impl Fn(u64) -> Report, known_seed: u64, sympt
 
 #[test]
 #[ignore = "long"]
-fn batch_before_the_version_is_loaded_is_found() {
-    assert_found(Bug::VersionNotLoaded, Full, 2, &["INVALID_REQUEST_ID", "retry/", "is torn"]);
-}
-
-#[test]
-#[ignore = "long"]
 fn torn_batch_at_the_split_is_found() {
     assert_found_by(Bug::TornBatchAtSplit, run_busy_drains, 1, &["is torn"]);
 }

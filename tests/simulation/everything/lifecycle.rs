@@ -22,8 +22,6 @@ use super::world::World;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
     Full,
-    /// Like `Full`, but the cluster starts at version 4 instead of 2.
-    FromVersion4,
     /// The run ends after the shard split, which makes searching for bugs in splits much faster.
     UntilSplit,
     /// Like `UntilSplit`, but all nodes restart with wrong clocks after every phase.
@@ -125,12 +123,7 @@ impl<'a> Operator<'a> {
         }
 
         let mut phases = vec![Standalone, GrowToThree, Split, GrowToFive, Shrink, Renew];
-        // From version 2, most runs upgrade before the split. A split with key groups requires that.
-        let is_late = if extent == Extent::FromVersion4 {
-            !self.world.one_in(3)
-        } else {
-            self.client.deployment.manual_split.get().is_none() && self.world.one_in(3)
-        };
+        let is_late = self.world.one_in(3);
         let position = if is_late { self.world.random(3..=6) } else { 2 };
         phases.insert(position, Upgrade);
         phases.insert(self.world.random(position.max(3) + 1..=phases.len()), GrayFailure);
@@ -143,7 +136,7 @@ impl<'a> Operator<'a> {
                 Box::pin(self.restart_with_wrong_clocks()).await?;
             }
             if phase == Split {
-                if !matches!(extent, Extent::Full | Extent::FromVersion4) {
+                if extent != Extent::Full {
                     break;
                 }
                 // Slow the clients down, because cross-shard writes take several times as much CPU

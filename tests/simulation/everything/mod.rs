@@ -2,7 +2,7 @@
 //!
 //! Clients run all operations together through [`Api`](kvstore_api::Api). Meanwhile the cluster
 //! grows from 1 to 3 to 5 nodes, splits, shrinks, renews a wiped node and is upgraded from cluster
-//! version 2 to 7, under crashes, pauses, partitions, disk errors and clock skew. At the end a
+//! version 7 to 8, under crashes, pauses, partitions, disk errors and clock skew. At the end a
 //! backup is restored into new clusters.
 //!
 //! | file | purpose |
@@ -77,7 +77,7 @@ const RARE_EVENTS: &[&str] = &[
     "fault: full disk",
     "fault: packet loss",
     "fault: during the split",
-    "split: at version 2",
+    "split: at version 7",
     "split: at the newest version",
     "split: cancelled",
     "split: manual, with key groups",
@@ -244,15 +244,8 @@ fn documents_work_under_faults() {
 #[test]
 #[ignore = "long"]
 fn indexes_work_under_faults() {
-    let extent = |seed: u64| if seed % 2 == 1 { Extent::FromVersion4 } else { Extent::Full };
-    let run = |seed| run_with(seed, extent(seed), workloads::of_indexes);
-    let upgrade_events = ["index: query at version 4", "index: options rejected at version 4"];
-    run_seeds(
-        "everything::indexes_work",
-        SEEDS,
-        run,
-        &[RARE_INDEX_EVENTS, &upgrade_events].concat(),
-    );
+    let run = |seed| run_with(seed, Extent::Full, workloads::of_indexes);
+    run_seeds("everything::indexes_work", SEEDS, run, RARE_INDEX_EVENTS);
 }
 
 #[test]

@@ -151,8 +151,8 @@ async fn purge_logs(cluster: &Cluster) -> Check {
     Ok(())
 }
 
-/// Runs `scenario` on ready nodes whose transfers are throttled. The cluster has version 5, as during
-/// an upgrade from release 0.5.0. With `bug`, the scenario must fail with the given symptom.
+/// Runs `scenario` on ready nodes whose transfers are throttled. The cluster has version 7, as during
+/// an upgrade from release 0.7.0. With `bug`, the scenario must fail with the given symptom.
 fn run_scenario(
     founders: usize,
     bug: Option<(Bug, &str)>,
@@ -160,7 +160,7 @@ fn run_scenario(
 ) {
     run_all("everything::rolling_restart", selected(1, &[]), |seed| {
         let run = || {
-            let shape = Shape { founders, groups: 2, version_max: Some(5), ..shape() };
+            let shape = Shape { founders, groups: 2, version_max: Some(7), ..shape() };
             on_shape(shape, seed, async |client, cluster| {
                 await_all_ready(client, &Indexes::new()).await?;
                 cluster.network.slow_down_transfers(TRANSFER_TIME);

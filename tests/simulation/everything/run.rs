@@ -75,7 +75,7 @@ pub(super) fn run_with(
             }
             Extent::Regions => regions::deploy(&world, seed),
             _ if extent.is_etcd() => deploy_etcd(&world, seed),
-            _ => deploy(&world, seed, extent),
+            _ => deploy(&world, seed),
         };
         if has_crash_hints(seed) {
             deployment.cluster.enable_crash_hints(&deployment.cluster.random_lease_readers());
@@ -136,10 +136,9 @@ pub(super) fn has_key_groups(seed: u64) -> bool {
 
 /// Creates the cluster. In every third seed, the operator splits it with key groups, and into fewer
 /// shards than configured.
-fn deploy(world: &World, seed: u64, extent: Extent) -> Arc<Deployment> {
+fn deploy(world: &World, seed: u64) -> Arc<Deployment> {
     let history = random_history(world);
-    let version_max = Some(if extent == Extent::FromVersion4 { 4 } else { 2 });
-    let shape = Shape { version_max, ..random_shape(world) };
+    let shape = Shape { version_max: Some(7), ..random_shape(world) };
     if !has_key_groups(seed) {
         return Deployment::new(shape, history, seed);
     }

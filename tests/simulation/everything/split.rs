@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join;
 use kvstore_api::ClusterAdmin as _;
 use kvstore_backup::key_group_rule;
-use kvstore_core::cluster::{Capability, ClusterState, ShardGroups, ShardLayout};
+use kvstore_core::cluster::{ClusterState, ShardGroups, ShardLayout};
 use kvstore_core::error::Reason;
 use kvstore_db::raft::Replica;
 use kvstore_db::raft::types::GroupId;
@@ -115,18 +115,13 @@ async fn start_split(client: &Client<'_>, layout: Option<ShardLayout>) -> Check 
 impl Operator<'_> {
     /// Adds the fourth node, which triggers the split unless the operator has to request it.
     pub(super) async fn split(&mut self) -> Check {
-        let (world, cluster, cluster_version) = (self.world, self.cluster, self.cluster_version());
-        world.count(if cluster_version < 3 {
-            "split: at version 2"
+        let (world, cluster) = (self.world, self.cluster);
+        world.count(if self.cluster_version() == 7 {
+            "split: at version 7"
         } else {
             "split: at the newest version"
         });
-        let span = SplitSpan {
-            started: world.now(),
-            ended: None,
-            cluster_version,
-            sources: initial_shard(cluster),
-        };
+        let span = SplitSpan { started: world.now(), ended: None, sources: initial_shard(cluster) };
         world.split.set(Some(span));
         let postponed_until = self.postpone_split().await?;
         self.admit(3).await?;
@@ -156,8 +151,7 @@ impl Operator<'_> {
     async fn postpone_split(&self) -> Check<Option<Instant>> {
         let client = self.client;
         let is_automatic = client.deployment.manual_split.get().is_none();
-        let is_supported = self.cluster_version() >= Capability::SplitPostponement.since();
-        if !is_automatic || !is_supported || !self.world.one_in(3) {
+        if !is_automatic || !self.world.one_in(3) {
             return Ok(None);
         }
 

@@ -70,7 +70,6 @@ impl Snapshot {
 pub(super) struct SplitSpan {
     pub(super) started: Moment,
     pub(super) ended: Option<Moment>,
-    pub(super) cluster_version: u32,
     pub(super) sources: ShardGroups,
 }
 

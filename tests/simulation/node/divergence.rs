@@ -187,8 +187,8 @@ async fn reshard_corrupt_leader(scenario: &Scenario) {
 #[test]
 #[ignore = "long"]
 fn corrupt_leader_is_reported_and_replaced_before_the_switch() {
-    let older = |version, shape| Shape { version_max: Some(version), ..shape };
-    for shape in [unsplit(), two_shards(), older(3, unsplit()), older(5, two_shards())] {
+    let older = |shape| Shape { version_max: Some(7), ..shape };
+    for shape in [unsplit(), two_shards(), older(unsplit()), older(two_shards())] {
         assert_ends_with(RIGHT, &shape, async |it| {
             reshard_corrupt_leader(it).await;
             it.until_reported(&format!("{} is diverged", it.cluster.name(it.leader))).await;
@@ -266,7 +266,7 @@ fn corrupt_or_stopped_follower_does_not_restart_the_copy() {
         it.until_first_attempt_switches().await;
     });
 
-    for version_max in [None, Some(5)] {
+    for version_max in [None, Some(7)] {
         assert_ends_with(RIGHT, &Shape { version_max, ..unsplit() }, async |it| {
             it.begin_slowly().await;
             it.cluster.crash(it.follower(), true);
@@ -310,7 +310,7 @@ fn known_mismatch_is_resolved_before_anything_is_copied() {
 
 #[test]
 fn only_replica_is_its_own_majority() {
-    for version_max in [None, Some(5)] {
+    for version_max in [None, Some(7)] {
         assert_ends_with(RIGHT, &Shape { founders: 1, version_max, ..two_shards() }, async |it| {
             it.begin().await;
             it.until_first_attempt_switches().await;

@@ -198,18 +198,14 @@ fn leader_that_trusts_only_its_own_wall_clock_is_detected() {
 
 #[test]
 #[ignore = "long"]
-fn downtime_is_not_counted_if_disabled_or_below_cluster_version_3() {
-    for version_max in [None, Some(2)] {
-        on_each_seed(SEEDS, &Shape { version_max, ..shape() }, async |scenario| {
-            if version_max.is_none() {
-                scenario.cluster.ignore_downtime();
-            }
-            scenario.write(Change::Tick).await;
-            scenario.restart(&[0, 1, 2], &[]).await;
-            let extension = scenario.extension(0).await;
-            assert!((9.9..15.0).contains(&extension), "extended by {extension} s");
-        });
-    }
+fn downtime_is_not_counted_if_disabled() {
+    on_each_seed(SEEDS, &shape(), async |scenario| {
+        scenario.cluster.ignore_downtime();
+        scenario.write(Change::Tick).await;
+        scenario.restart(&[0, 1, 2], &[]).await;
+        let extension = scenario.extension(0).await;
+        assert!((9.9..15.0).contains(&extension), "extended by {extension} s");
+    });
 }
 
 #[test]

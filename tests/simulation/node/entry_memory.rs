@@ -57,7 +57,7 @@ fn prepare_touches(count: usize) -> Change {
 
 #[test]
 fn command_beyond_the_smallest_node_is_rejected_before_it_is_proposed() {
-    for (founders, version_max) in [(1, None), (3, None), (3, Some(5))] {
+    for (founders, version_max) in [(1, None), (3, None), (3, Some(7))] {
         simulate(1, async || {
             let cluster = with_small_node(founders, version_max).await;
             let applied = || cluster.running(0).expect("up").replica(GROUP).state().writes();

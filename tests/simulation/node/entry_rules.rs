@@ -11,13 +11,7 @@ use super::scenarios::{GROUP, shape, wait};
 
 #[test]
 fn entry_rules_follow_the_cluster_version() {
-    for (version_max, expected) in [
-        (Some(3), EntryRules::Version3),
-        (Some(4), EntryRules::Version4),
-        (Some(6), EntryRules::Version5),
-        (Some(7), EntryRules::Version7),
-        (None, EntryRules::Version8),
-    ] {
+    for (version_max, expected) in [(Some(7), EntryRules::Version7), (None, EntryRules::Version8)] {
         simulate(1, async || {
             let cluster = Cluster::new(Shape { version_max, ..shape() }, 1);
             cluster.start_all().await.expect("empty disks that work");

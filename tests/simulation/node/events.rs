@@ -5,11 +5,11 @@ use std::sync::Arc;
 use kvstore_db::node::Node;
 use kvstore_db::node::events::{Event, EventKind};
 use kvstore_db::raft::types::GroupId;
-use kvstore_simulator::cluster::{Cluster, Shape};
+use kvstore_simulator::cluster::Cluster;
 use kvstore_simulator::run::simulate;
 use tokio::time::sleep;
 
-use super::scenarios::{PATIENCE, led_by_first, shape, wait};
+use super::scenarios::{PATIENCE, led_by_first, wait};
 
 fn node(cluster: &Cluster, index: usize) -> Arc<Node> {
     cluster.running(index).expect("up").node
@@ -88,21 +88,6 @@ fn flood_is_paced_and_counted_and_evicts_no_other_kind() {
         let idle = entries();
         sleep(PATIENCE).await;
         assert_eq!(entries(), idle, "an idle cluster writes no events");
-        cluster.end().await;
-    });
-}
-
-#[test]
-fn events_stay_on_their_node_below_cluster_version_4() {
-    simulate(3, async || {
-        let cluster = Cluster::new(Shape { version_max: Some(3), ..shape() }, 3);
-        cluster.start_all().await.expect("empty disks that work");
-        node(&cluster, 0).events().record(Event::new(EventKind::Restore, "local"));
-        sleep(PATIENCE).await;
-
-        let (texts, warning) = list(&cluster, 0, EventKind::Restore).await;
-        assert!(texts == ["local"] && warning.contains("cluster upgrade"), "{warning}");
-        assert_eq!(list(&cluster, 1, EventKind::Restore).await.0, [""; 0]);
         cluster.end().await;
     });
 }

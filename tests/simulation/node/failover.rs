@@ -110,14 +110,6 @@ fn power_loss_is_detected_by_timeouts() {
 }
 
 #[test]
-fn cluster_below_version_5_ignores_hints() {
-    with_hints(&Shape { version_max: Some(4), ..voters(3) }, &[], async |cluster| {
-        cluster.crash(0, true);
-        assert_gap(cluster, 2, SLOW).await;
-    });
-}
-
-#[test]
 fn leader_with_lease_reads_is_replaced_once_its_lease_has_expired() {
     with_hints(&voters(3), &[0, 1, 2], async |cluster| {
         cluster.crash(0, true);

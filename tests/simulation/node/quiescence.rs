@@ -10,7 +10,9 @@ use kvstore_simulator::cluster::{Cluster, Shape};
 use kvstore_simulator::run::simulate;
 use tokio::time::{Instant, sleep};
 
-use super::scenarios::{GROUP, PATIENCE, SEEDS, put, shape, start_led_by_first, timers_only, wait};
+use super::scenarios::{
+    GROUP, PATIENCE, SEEDS, put, shape, start_led_by_first, use_only_timers, wait,
+};
 
 fn replica(cluster: &Cluster, node: usize) -> Arc<Replica> {
     cluster.running(node).expect("up").replica(GROUP)
@@ -25,14 +27,10 @@ fn all_sleep(cluster: &Cluster) -> bool {
 /// Runs the given scenario on a quiesced group. The time for which the group has been quiesced
 /// varies with the seed.
 fn while_asleep(story: impl AsyncFn(&Cluster)) {
-    while_asleep_in(&shape(), story);
-}
-
-fn while_asleep_in(shape: &Shape, story: impl AsyncFn(&Cluster)) {
     for seed in 0..SEEDS {
         println!("seed {seed}");
         simulate(seed, async || {
-            let cluster = start_led_by_first(shape.clone(), seed).await;
+            let cluster = start_led_by_first(shape(), seed).await;
             wait("the group quiesces", || all_sleep(&cluster)).await;
             sleep(Duration::from_millis(1_300 * seed)).await;
             story(&cluster).await;
@@ -91,15 +89,19 @@ fn reads_leave_a_group_quiesced_and_a_write_wakes_it_at_once() {
 #[test]
 #[ignore = "long"]
 fn crashed_quiesced_leader_is_replaced_without_a_request() {
-    let dies = |shape: Shape, expected| {
-        while_asleep_in(&shape, async |cluster| {
+    let dies = |has_early_elections: bool, expected| {
+        while_asleep(async |cluster| {
+            if !has_early_elections {
+                use_only_timers(cluster);
+            }
+
             cluster.crash(0, true);
             assert_eq!(is_replaced(cluster, 3).await, expected);
         });
     };
-    dies(shape(), true);
-    dies(timers_only(), true);
-    injected_bugs::with(Bug::DeepSleep, || dies(timers_only(), false));
+    dies(true, true);
+    dies(false, true);
+    injected_bugs::with(Bug::DeepSleep, || dies(false, false));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use kvstore_core::cluster::{
-    Capability, ClusterState, ShardGroups, ShardLayout, VersionGate as _, placement_hash, slice_of,
+    ClusterState, ShardGroups, ShardLayout, VersionGate as _, placement_hash, slice_of,
 };
 use kvstore_core::command::{Change, Outcome};
 use kvstore_core::error::Reason;
@@ -30,7 +30,7 @@ async fn with_two_shards(founders: usize, seed: u64) -> Arc<Cluster> {
     let cluster = Cluster::new(Shape { founders, groups: 2, ..shape() }, seed);
     cluster.start_all().await.expect("empty disks that work");
 
-    let is_ready = |index| node(&cluster, index).has_capability(Capability::Resharding);
+    let is_ready = |index| node(&cluster, index).active_version().is_some();
     wait("the cluster version is known", || (0..founders).all(is_ready)).await;
     cluster
 }

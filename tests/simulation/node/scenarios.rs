@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_core::cluster::Capability;
 use kvstore_core::command::Outcome;
 use kvstore_core::error::Reason;
 use kvstore_db::injected_bugs::{self, Bug};
@@ -52,9 +51,12 @@ pub(super) async fn led_by_first(seed: u64) -> Arc<Cluster> {
     start_led_by_first(shape(), seed).await
 }
 
-/// Returns the shape of a cluster without early elections, in which only Raft's timers replace a leader.
-pub(super) fn timers_only() -> Shape {
-    Shape { version_max: Some(Capability::FastFailover.since() - 1), ..shape() }
+/// Disables early elections, so that only Raft's timers replace a leader.
+pub(super) fn use_only_timers(cluster: &Cluster) {
+    cluster.each_start(|_, node| node.disable_early_elections());
+    for (_, running) in cluster.all_running() {
+        running.node.disable_early_elections();
+    }
 }
 
 pub(super) async fn start_led_by_first(shape: Shape, seed: u64) -> Arc<Cluster> {
@@ -463,8 +465,9 @@ fn writes_wait_while_leadership_goes_to_an_isolated_node() {
 /// Returns whether the acknowledged write is readable at the end, or `None` if the seed does not
 /// elect node 2.
 async fn restart_the_follower_that_voted(seed: u64) -> Option<bool> {
+    let cluster = start_led_by_first(shape(), seed).await;
     // An early election would always choose node 1.
-    let cluster = start_led_by_first(timers_only(), seed).await;
+    use_only_timers(&cluster);
     cluster.set_sync_ms_max(1, 2_000);
     sleep(Duration::from_millis(10)).await;
     cluster.crash(0, true);

@@ -39,8 +39,8 @@ async fn put(cluster: &Cluster, number: u64, bytes: usize) {
     cluster.propose(0, SOURCE, change, None, PATIENCE).await.expect("stored");
 }
 
-async fn unsplit(seed: u64, version_max: Option<u32>, value_bytes: usize) -> Arc<Cluster> {
-    let shape = Shape { groups: CHILDREN, whole: true, spares: 1, version_max, ..shape() };
+async fn unsplit(seed: u64, value_bytes: usize) -> Arc<Cluster> {
+    let shape = Shape { groups: CHILDREN, whole: true, spares: 1, ..shape() };
     let cluster = Cluster::new(shape, seed);
     cluster.start_all().await.expect("empty disks that work");
     for number in 0..KEYS {
@@ -81,7 +81,7 @@ async fn wait_for_split_with(cluster: &Cluster, keys: u64) {
 #[test]
 fn split_needs_one_attempt_on_links_of_one_megabit() {
     simulate(1, async || {
-        let cluster = unsplit(1, None, 40_000).await;
+        let cluster = unsplit(1, 40_000).await;
         // This row alone takes longer than a step's timeout.
         put(&cluster, KEYS, 500_000).await;
         sleep(Duration::from_secs(5)).await;
@@ -104,7 +104,7 @@ fn split_needs_one_attempt_on_links_of_one_megabit() {
 #[test]
 fn automatic_split_waits_for_disk_space() {
     simulate(1, async || {
-        let cluster = unsplit(1, None, 50_000).await;
+        let cluster = unsplit(1, 50_000).await;
         cluster.set_spare_space(200_000);
         let meta = Arc::clone(node(&cluster).meta());
         meta.change(|state| state.admit(cluster.newcomer(3))).await.expect("admitted");
@@ -124,26 +124,22 @@ fn automatic_split_waits_for_disk_space() {
 #[test]
 #[ignore = "long"]
 fn split_that_fills_the_disks_gives_up() {
-    for version_max in [None, Some(3)] {
-        simulate(1, async || {
-            let cluster = unsplit(1, version_max, 25_000).await;
-            cluster.set_spare_space(200_000);
-            begin(&cluster).await;
-            sleep(Duration::from_mins(1)).await;
+    simulate(1, async || {
+        let cluster = unsplit(1, 25_000).await;
+        cluster.set_spare_space(200_000);
+        begin(&cluster).await;
+        sleep(Duration::from_mins(1)).await;
 
-            let attempt = || state(&cluster).whole.as_ref().expect("unsplit").attempt;
-            let attempts = attempt();
-            sleep(Duration::from_secs(20)).await;
-            assert_eq!(attempt(), attempts, "the split does not start over");
-            put(&cluster, KEYS, 5_000).await;
+        let attempt = || state(&cluster).whole.as_ref().expect("unsplit").attempt;
+        let attempts = attempt();
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(attempt(), attempts, "the split does not start over");
+        put(&cluster, KEYS, 5_000).await;
 
-            if version_max.is_none() {
-                assert!(state(&cluster).split_cancellation().is_some_and(|it| it.contains("disk")));
-                assert!(!has_children(&cluster));
-            }
-            cluster.end().await;
-        });
-    }
+        assert!(state(&cluster).split_cancellation().is_some_and(|it| it.contains("disk")));
+        assert!(!has_children(&cluster));
+        cluster.end().await;
+    });
 }
 
 /// The cancellation races with each step of the split, including the last.
@@ -153,7 +149,7 @@ fn cancelled_split_loses_nothing_and_can_be_repeated() {
     for seed in 0..8 {
         println!("seed {seed}");
         simulate(seed, async || {
-            let cluster = unsplit(seed, None, 10).await;
+            let cluster = unsplit(seed, 10).await;
             begin(&cluster).await;
             if seed % 2 == 0 {
                 wait("the source closes", || is_closed(&cluster)).await;

@@ -50,19 +50,6 @@ async fn range_is_deleted_from_all_shards_in_small_commands() {
     assert_eq!(bench.router.delete_range(below("a/"), deadline()).await.expect("done"), 0);
 }
 
-#[tokio::test]
-async fn below_cluster_version_3_each_key_has_its_own_command() {
-    let bench = Bench::new(1);
-    bench.batch_put(entries("a/", 0..1_100)).await.expect("stored");
-    bench.put("b", "1").await;
-    let progress = std::sync::Arc::default();
-    let deleted =
-        bench.router.delete_range_with(below("a/"), DeleteCommands::OneKey, &progress, deadline());
-    assert_eq!(deleted.await.expect("done"), 1_100);
-    assert_eq!(bench.router.figures().await.expect("they are here")[0].writes, 2 + 1_100);
-    assert_eq!(left(&bench.router, "").await, ["b"]);
-}
-
 /// Runs in virtual time, because with real threads one poll could complete the whole call.
 #[test]
 fn keys_that_are_written_meanwhile_stay() {

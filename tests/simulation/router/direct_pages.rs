@@ -26,7 +26,7 @@ async fn store_documents(bench: &Bench) {
         bench.try_put(put).await.expect("stored");
     }
 
-    let id = bench.router.grant_lease(ttl, "", LeaseLimit::new(true), None, deadline()).await;
+    let id = bench.router.grant_lease(ttl, "", LeaseLimit::DEFAULT, None, deadline()).await;
     let lease = LeaseRef::new(id.expect("granted"), LeaseUser::Any);
     let update = Box::new(Update::PutLeased { value: json("1"), lease });
     let txn = always(vec![Operation::Update { key: key("leased"), if_version: None, update }]);

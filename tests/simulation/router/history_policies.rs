@@ -7,6 +7,7 @@ use kvstore_db::raft::types::{GroupId, spawn};
 use kvstore_db::router::catalogs::maintain_catalogs;
 use kvstore_db::state_machine::key_history::rows::read_timeline;
 use kvstore_simulator::{Cluster, NodeIndex, PATIENCE, Shape, shape, simulate, wait};
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::sleep;
 
 use super::index_builds::store_ranked;
@@ -157,7 +158,13 @@ fn cluster_adopts_the_catalog_of_a_recovered_shard() {
         let remote = nodes.router(nodes.node_without_replica(ShardId(1)));
         write(&remote, &outdated[0]).await;
         assert!(remote.history_sizes(&[ID], within(PATIENCE)).await[&ID] > 0);
-        assert_eq!(remote.purge_key(&outdated[0], within(PATIENCE)).await.expect("purged"), 1);
+        assert_eq!(
+            remote
+                .purge_keys(vec![outdated[0].clone()], Timestamp::BEGINNING, within(PATIENCE))
+                .await
+                .expect("purged"),
+            1
+        );
 
         drop(remote);
         nodes.cluster.end().await;
@@ -188,7 +195,9 @@ fn policy_that_is_created_during_a_resharding_covers_all_keys() {
         let purges = async {
             while router.shard_count() == 2 {
                 write(&router, &keys[0]).await;
-                let purged = router.purge_key(&keys[0], within(PATIENCE)).await;
+                let purged = router
+                    .purge_keys(vec![keys[0].clone()], Timestamp::BEGINNING, within(PATIENCE))
+                    .await;
                 assert_eq!(purged.expect("purged"), 1);
             }
         };

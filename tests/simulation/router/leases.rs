@@ -52,7 +52,7 @@ impl Scenario {
     async fn grant(&self, node: usize, ttl: u32, request_id: &str) -> LeaseId {
         let (ttl, id) = (TtlSeconds::new(ttl).expect("positive"), RequestId::new(request_id));
         self.router(node)
-            .grant_lease(ttl, "", LeaseLimit::new(true), id, within(PATIENCE))
+            .grant_lease(ttl, "", LeaseLimit::DEFAULT, id, within(PATIENCE))
             .await
             .expect("granted")
     }
@@ -319,14 +319,9 @@ fn lease_gets_its_grace_period_after_a_restore_that_is_faster_than_a_tick() {
 #[test]
 fn user_at_its_limit_leaves_a_share_for_each_other_user() {
     Scenario::run(&spread(), async |it| {
-        // Without shares, one user fills all four shards.
-        let plain = LeaseLimit { leases: 8, has_shares: false };
-        assert_eq!(it.grant_many("ada", 100, plain).await.len(), 32);
-        assert!(it.grant_many("bob", 10, plain).await.is_empty());
-
-        let shared = LeaseLimit { has_shares: true, ..plain };
-        for (owner, share) in [("ada", 0), ("bob", 16), ("eve", 8)] {
-            assert_eq!(it.grant_many(owner, 80, shared).await.len(), share, "{owner}");
+        let shared = LeaseLimit { leases: 8 };
+        for (owner, share) in [("ada", 32), ("bob", 16), ("eve", 8)] {
+            assert_eq!(it.grant_many(owner, 100, shared).await.len(), share, "{owner}");
             seconds(3).await;
             assert!(it.grant_many(owner, 10, shared).await.is_empty(), "{owner}");
         }
@@ -336,7 +331,7 @@ fn user_at_its_limit_leaves_a_share_for_each_other_user() {
 #[test]
 fn bulk_revocation_ends_all_leases_of_one_name_in_pages() {
     Scenario::run(&spread(), async |it| {
-        let limit = LeaseLimit::new(true);
+        let limit = LeaseLimit::DEFAULT;
         let deleted = it.grant_many("ada", 600, limit).await;
         let recreated = it.grant_many("ada\n1f", 450, limit).await;
         let other = it.grant_many("adam", 5, limit).await;

@@ -35,7 +35,7 @@ fn run(max_keys: u64, scenario: impl AsyncFn(&Nodes)) {
                 .await;
             for (index, running) in cluster.all_running() {
                 let limits = || ChangeLogLimits { time: Duration::from_hours(1), bytes: 1 << 20 };
-                spawn(maintain_change_logs(nodes.router(index), |_| true, limits, running.crashed));
+                spawn(maintain_change_logs(nodes.router(index), || true, limits, running.crashed));
                 maintain(cluster, index, nodes.router(index));
             }
 

@@ -31,21 +31,10 @@ pub(super) struct Race(pub(super) Arc<Play>);
 
 impl Race {
     pub(super) fn run(scenario: impl AsyncFn(&Self)) {
-        Self::run_at(None, scenario);
-    }
-
-    /// As [`Self::run`], with a limit on the cluster version.
-    pub(super) fn run_at(version_max: Option<u32>, scenario: impl AsyncFn(&Self)) {
         for seed in seeds(1) {
             println!("KVSTORE_SIM_FIRST={seed} repeats this run");
             simulate(seed, async || {
-                let shape = Shape {
-                    groups: 3,
-                    large_memtables: true,
-                    log_keep: 1_000,
-                    version_max,
-                    ..shape()
-                };
+                let shape = Shape { groups: 3, large_memtables: true, log_keep: 1_000, ..shape() };
                 let race = Self(Play::start(shape, seed).await);
                 let cluster = &race.0.cluster;
                 for (node, running) in cluster.all_running() {
@@ -53,12 +42,7 @@ impl Race {
                         || ChangeLogLimits { time: Duration::from_hours(1), bytes: 1 << 20 };
                     let crashed = running.crashed.clone();
                     tokio::spawn(maintain_leases(race.router(node), crashed.clone()));
-                    tokio::spawn(maintain_change_logs(
-                        race.router(node),
-                        |_| true,
-                        limits,
-                        crashed,
-                    ));
+                    tokio::spawn(maintain_change_logs(race.router(node), || true, limits, crashed));
                 }
 
                 // Virtual time, in which the cluster elects its leaders and raises its version.
@@ -174,7 +158,7 @@ fn reads_see_every_key_and_no_error() {
                     stale.await
                 },
                 router.snapshot(deadline),
-                router.counts(true),
+                router.counts(),
             );
 
             assert!(one.expect("reads").is_some());
@@ -221,7 +205,7 @@ fn leases_stay_live_until_they_are_revoked() {
             let user = LeaseUser::Any;
             let ttl = TtlSeconds::new(60).expect("positive");
             let id = router
-                .grant_lease(ttl, "", LeaseLimit::new(true), None, deadline)
+                .grant_lease(ttl, "", LeaseLimit::DEFAULT, None, deadline)
                 .await
                 .expect("granted");
 
@@ -333,17 +317,15 @@ fn range_deletion_keeps_the_version_bound_of_each_source() {
         let router = race.router(0);
         // Later writes to the other sources stay below this source's bound.
         race.store(&race.keys_in(1, "other", 100)).await;
-        race.store(&keys("d/old", 600)).await;
+        // Each source has more keys than one command deletes.
+        for batch in 0..6 {
+            race.store(&keys(&format!("d/old{batch}/"), 600)).await;
+        }
 
         let progress = Arc::<AtomicU64>::default();
         let deadline = within(Duration::from_mins(1));
-        let mut deletion = pin!(router.delete_range_with(
-            range("d/"),
-            DeleteCommands::OneKey,
-            &progress,
-            deadline
-        ));
-        while progress.load(Ordering::Relaxed) < 195 {
+        let mut deletion = pin!(router.delete_range_with(range("d/"), &progress, deadline));
+        while progress.load(Ordering::Relaxed) < 3_000 {
             assert!(timeout(Duration::from_millis(1), &mut deletion).await.is_err());
         }
 
@@ -352,7 +334,7 @@ fn range_deletion_keeps_the_version_bound_of_each_source() {
         race.store(&keys("d/after", 9)).await;
         assert!(!list(&router, "d/old").await.is_empty(), "the switch interrupts the deletion");
 
-        assert_eq!(deletion.await.expect("deleted"), 600);
+        assert_eq!(deletion.await.expect("deleted"), 3_600);
         assert_eq!(list(&router, "d/").await.len(), 18);
     });
 }

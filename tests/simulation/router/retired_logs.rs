@@ -53,7 +53,7 @@ impl Scenario {
         self.cluster.start(index).await.expect("the node starts");
         let crashed = self.cluster.running(index).expect("up").crashed;
         let limits = || ChangeLogLimits { time: HISTORY_TIME, bytes: 1 << 20 };
-        tokio::spawn(maintain_change_logs(self.router(index), |_| true, limits, crashed));
+        tokio::spawn(maintain_change_logs(self.router(index), || true, limits, crashed));
     }
 
     async fn cut_power(&self) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use futures::future::{join, join_all, ready};
+use futures::future::{join, join_all};
 use kvstore_db::injected_bugs::{self, Bug};
 use kvstore_simulator::{PATIENCE, Weather, simulate, wait};
 use tokio::time::sleep;
@@ -150,17 +150,4 @@ fn retried_batch_returns_its_first_result() {
         let reused = reused.expect("proposed").await.expect_err("the id belongs to the batch");
         assert_eq!(reused.reason(), Reason::InvalidRequestId);
     });
-}
-
-#[tokio::test]
-async fn batch_is_rejected_while_the_cluster_version_is_unknown() {
-    let bench = Bench::new(4);
-    let entries = keys("k").into_iter().map(|key| (key, json("1"))).collect();
-    let unknown = || ready(Err(Error::new(Reason::NotServing, "unknown")));
-    let atomicity = Atomicity::IfSupported(Box::new(move || Box::pin(unknown())));
-    let batch = Batch { entries, ttl: None, request_id: None };
-    let stored = bench.router.put_batch(batch, atomicity, deadline()).expect("it is valid").await;
-    assert_eq!(stored.expect_err("it is rejected").reason(), Reason::NotServing);
-    let found = bench.router.read_keys_atomically(keys("k"), 1 << 20, deadline()).await;
-    assert_eq!(found.expect("reads"), []);
 }

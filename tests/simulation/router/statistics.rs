@@ -13,7 +13,7 @@ fn every_node_counts_all_acknowledged_writes() {
         let mut keys = Vec::new();
         for node in nodes.all() {
             keys.extend(nodes.one_each(&format!("k{node}")).await);
-            let counts = nodes.router(node).counts(true).await.expect("the node has joined");
+            let counts = nodes.router(node).counts().await.expect("the node has joined");
             assert!(counts.is_exact, "{:?}", counts.shards);
             let counted: u64 = counts.shards.iter().map(|it| it.statistics.keys).sum();
             assert_eq!(counted, keys.len() as u64);
@@ -23,25 +23,24 @@ fn every_node_counts_all_acknowledged_writes() {
 }
 
 #[test]
-fn counts_are_estimates_with_old_peers_without_a_quorum_and_without_a_shard() {
+fn counts_are_estimates_without_a_quorum_and_without_a_shard() {
     simulate(1, async || {
         let nodes = Nodes::start(wide(), 1).await;
         nodes.one_each("k").await;
         let router = nodes.router(nodes.node_without_replica(ShardId(1)));
         // Returns the number of shards, the number of exact shards, and whether the total is exact.
-        let summary = async |peers_can_count| {
-            let counts = router.counts(peers_can_count).await.expect("the node has joined");
+        let summary = async || {
+            let counts = router.counts().await.expect("the node has joined");
             let exact = counts.shards.iter().filter(|it| it.is_exact).count();
             (counts.shards.len(), exact, counts.is_exact)
         };
-        assert_eq!(summary(true).await, (6, 6, true));
-        assert_eq!(summary(false).await, (6, 0, false));
+        assert_eq!(summary().await, (6, 6, true));
         let holders: Vec<_> = nodes.cluster.holders(GroupId(1)).into_iter().collect();
         nodes.detach_replica(holders[0], ShardId(1));
         nodes.detach_replica(holders[1], ShardId(1));
-        assert_eq!(summary(true).await, (6, 5, false));
+        assert_eq!(summary().await, (6, 5, false));
         nodes.detach_replica(holders[2], ShardId(1));
-        assert_eq!(summary(true).await, (5, 5, false));
+        assert_eq!(summary().await, (5, 5, false));
         nodes.end().await;
     });
 }

@@ -16,13 +16,7 @@ pub(super) fn is_indexed(router: &Router) -> bool {
 fn count_of_ranks_below_40(may_tally: bool) -> Query {
     let rank = Pointer::parse("/rank").expect("a pointer");
     let tests = vec![FieldTest::new(rank, Test::Less, "40").expect("a test")];
-    let selection = Selection {
-        tests,
-        is_count: true,
-        may_tally,
-        has_options: may_tally,
-        ..Selection::default()
-    };
+    let selection = Selection { tests, is_count: true, may_tally, ..Selection::default() };
 
     let query = Query::new("", "", "", Direction::Forward, true).expect("a range");
     query.selecting(Some(Arc::new(selection)))

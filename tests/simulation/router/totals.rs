@@ -42,7 +42,6 @@ impl Reader {
             aggregation: Some(aggregation.clone()),
             is_count: true,
             may_tally: true,
-            has_options: true,
             explain: true,
             rows_max: 10,
             ..Selection::default()

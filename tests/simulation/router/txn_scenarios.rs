@@ -42,11 +42,7 @@ struct Scenario {
 
 impl Scenario {
     async fn begin() -> Self {
-        Self::begin_at_version(None).await
-    }
-
-    async fn begin_at_version(version_max: Option<u32>) -> Self {
-        let shape = Shape { founders: 3, replication_factor: 1, groups: 3, version_max, ..wide() };
+        let shape = Shape { founders: 3, replication_factor: 1, groups: 3, ..wide() };
         let nodes = Nodes::start(shape, 0).await;
         let node = nodes.leader(HOME);
         let other = nodes.shards().find(|it| nodes.leader(*it) != node).expect("shards are spread");
@@ -296,35 +292,32 @@ fn checked_key_outlives_its_ttl_until_the_decision() {
 }
 
 #[test]
-fn batch_that_expired_during_downtime_is_not_readable_from_version_4() {
-    for (version_max, is_readable) in [(Some(3), true), (None, false)] {
-        simulate(0, async || {
-            let scenario = Scenario::begin_at_version(version_max).await;
-            let Scenario { nodes, elsewhere, .. } = &scenario;
-            let part = Txn::of_batch(vec![(elsewhere.clone(), json("1"))], 5.try_into().ok());
-            scenario.commit(scenario.prepare_part(part).await).await;
-            // Let the nodes save their clocks.
-            sleep(Duration::from_secs(1)).await;
+fn batch_that_expired_during_downtime_is_not_readable() {
+    simulate(0, async || {
+        let scenario = Scenario::begin().await;
+        let Scenario { nodes, elsewhere, .. } = &scenario;
+        let part = Txn::of_batch(vec![(elsewhere.clone(), json("1"))], 5.try_into().ok());
+        scenario.commit(scenario.prepare_part(part).await).await;
+        // Let the nodes save their clocks.
+        sleep(Duration::from_secs(1)).await;
 
-            nodes.all().for_each(|node| nodes.cluster.crash(node, false));
-            sleep(Duration::from_secs(10)).await;
-            for node in nodes.all() {
-                nodes.cluster.start(node).await.expect("a disk that works");
-                nodes.listen(node);
-            }
+        nodes.all().for_each(|node| nodes.cluster.crash(node, false));
+        sleep(Duration::from_secs(10)).await;
+        for node in nodes.all() {
+            nodes.cluster.start(node).await.expect("a disk that works");
+            nodes.listen(node);
+        }
 
-            let router = nodes.router(0);
-            let snapshot = router.snapshot(within(PATIENCE)).await.expect("it is taken");
-            let query = Query::new("", "", elsewhere.as_str(), engine::Direction::Forward, false);
-            let query = query.expect("a range").within(snapshot.id);
-            let limits = PageLimits { items: 10, bytes: 1_000 };
-            let page =
-                router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
-            assert_eq!(page.expect("it reads").items.len(), usize::from(is_readable));
-            assert_eq!(scenario.get(elsewhere).await.is_some(), is_readable);
-            scenario.nodes.end().await;
-        });
-    }
+        let router = nodes.router(0);
+        let snapshot = router.snapshot(within(PATIENCE)).await.expect("it is taken");
+        let query = Query::new("", "", elsewhere.as_str(), engine::Direction::Forward, false);
+        let query = query.expect("a range").within(snapshot.id);
+        let limits = PageLimits { items: 10, bytes: 1_000 };
+        let page = router.read_page(query, limits, Freshness::Linearizable, within(PATIENCE)).await;
+        assert_eq!(page.expect("it reads").items.len(), 0);
+        assert!(scenario.get(elsewhere).await.is_none());
+        scenario.nodes.end().await;
+    });
 }
 
 #[test]

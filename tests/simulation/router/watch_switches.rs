@@ -91,9 +91,7 @@ fn stalled_watchers_and_tokens_cross_several_switches() {
 
         let snapshot = router.snapshot(within(PATIENCE)).await.expect("taken");
         let of_snapshot = snapshot.watch_token(&router, &below("g/")).expect("joined");
-        router.base_route().set_token_checksums(false);
-        let without_checksums = stalled.current_token(&router);
-        router.base_route().set_token_checksums(true);
+        let of_watcher = stalled.current_token(&router);
 
         // With key groups, the watch needs only one shard.
         let key_groups = Some(KeyGroups { delimiter: '/', segments: 1 });
@@ -113,7 +111,7 @@ fn stalled_watchers_and_tokens_cross_several_switches() {
         sleep(Duration::from_secs(6)).await;
         receive(&mut stalled, &router, 1).await.assert_only_events(32);
 
-        tokens.extend([of_snapshot, without_checksums].map(|token| token.expect("a token")));
+        tokens.extend([of_snapshot, of_watcher].map(|token| token.expect("a token")));
         for (token, count) in tokens.iter().zip([24, 16, 8, 32, 32]) {
             read_from(&race.router(2), "g/", Start::Token(token)).await.assert_only_events(count);
         }
@@ -250,28 +248,5 @@ fn only_a_token_at_the_final_positions_outlives_the_retired_logs() {
         read_from(&router, "k", Start::Token(&at_the_end)).await.assert_only_events(1);
         let received = read_from(&router, "k", Start::Token(&behind)).await;
         assert_eq!((received.resets, received.scanned), (1, 8));
-    });
-}
-
-#[test]
-fn watches_reset_once_for_each_switch_below_cluster_version_6() {
-    Race::run_at(Some(5), async |race| {
-        let router = race.router(1);
-        race.store(&keys("k", 8)).await;
-        let mut watcher = watch(&router, "k", Start::Now).await;
-        let oldest = receive(&mut watcher, &router, 1).await.token;
-
-        for shards in [2, 3] {
-            let ((), message) =
-                join(race.reshard(1, shards), next_message(&mut watcher, &router, None)).await;
-            assert!(message.expect("the watch continues").reset);
-
-            let received = receive(&mut watcher, &router, 2).await;
-            assert_eq!((received.resets, received.scanned), (0, 8));
-            read_from(&router, "k", Start::Token(&received.token)).await.assert_only_events(0);
-        }
-
-        let received = read_from(&router, "k", Start::Token(&oldest)).await;
-        assert_eq!(received.resets, 1, "the token has the same count, but another layout");
     });
 }

@@ -483,7 +483,7 @@ def wiped_seed(stage: Stage) -> None:
 
 def unfinished_upgrade(stage: Stage) -> None:
     """Upgrades one node, and the others a day later."""
-    first, *others = nodes = stage.three(KVSTORE_CLUSTER_VERSIONMAX="1")
+    first, *others = nodes = stage.three(KVSTORE_CLUSTER_VERSIONMAX="7")
 
     def upgrade(node: FaultyNode) -> None:
         node.kill()

@@ -8,7 +8,7 @@ use crate::proto::v1 as pb;
 
 impl Client {
     /// Counts the selected documents, and totals the parts at up to eight JSON Pointers. Returns
-    /// exactly one group, unless the documents are grouped. Needs cluster version 6.
+    /// exactly one group, unless the documents are grouped.
     ///
     /// The totals are JSON text, so that they stay exact. Parse them with a decimal type.
     ///

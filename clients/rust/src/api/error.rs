@@ -27,7 +27,7 @@ pub enum ErrorKind {
     LeaseNotFound,
     /// A JSON Patch does not apply to the document.
     PatchFailed,
-    /// The cluster's version is too low for the request, which had no effect.
+    /// The node's release does not have the call, which had no effect.
     Unsupported,
     /// The cluster is overloaded. Nothing was written.
     Overloaded,

@@ -103,8 +103,7 @@ impl Field {
         self.membership(encode(value).map(Membership::Contains))
     }
 
-    /// Tests that the part is an array with an element that equals one of `values`. Needs cluster
-    /// version 6.
+    /// Tests that the part is an array with an element that equals one of `values`.
     pub fn contains_any(self, values: impl IntoIterator<Item = impl Serialize>) -> QueryTest {
         let values: Vec<_> = values.into_iter().collect();
         self.membership(encode(&values).map(Membership::ContainsAny))

@@ -40,8 +40,7 @@ impl FieldExpression {
     }
 
     /// Indexes RFC 3339 strings as instants, for queries with
-    /// [`as_time`](crate::builders::Query::as_time). Excludes [`Self::nocase`], and needs cluster
-    /// version 6.
+    /// [`as_time`](crate::builders::Query::as_time). Excludes [`Self::nocase`].
     pub fn time(mut self) -> Self {
         self.operand = format!("time({})", self.operand);
         self

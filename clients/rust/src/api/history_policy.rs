@@ -8,7 +8,7 @@ use crate::proto::v1 as pb;
 
 impl Client {
     /// Starts to keep the past versions of the keys with this prefix, or changes the limits, and waits
-    /// until the current values are recorded. Needs the admin permission and cluster version 6.
+    /// until the current values are recorded. Needs the admin permission.
     ///
     /// If the definition is probably a mistake, such as a `*` in the prefix, the server's warning is
     /// logged with `tracing`.
@@ -19,7 +19,7 @@ impl Client {
     }
 
     /// Like [`Self::enable_history`], for the keys that start with a pattern, in which a segment `*`
-    /// stands for any one segment, as in `tenants/*/config/`. Needs cluster version 7.
+    /// stands for any one segment, as in `tenants/*/config/`.
     pub fn enable_history_pattern(&self, pattern: impl Into<String>) -> EnableHistory {
         let message = pb::EnableHistoryRequest { pattern: pattern.into(), ..Default::default() };
         EnableHistory { call: self.call(), message, waits: true }
@@ -45,15 +45,15 @@ impl Client {
         Ok(self.raw.list_history_policies(request).await?.policies)
     }
 
-    /// Deletes all versions of a key except the newest, and returns their number. From cluster
-    /// version 7, a deleted key loses its entire history. Needs the admin permission.
+    /// Deletes all versions of a key except the newest, and returns their number. A deleted key
+    /// loses its entire history. Needs the admin permission.
     pub async fn purge_history(&self, key: impl Into<String>) -> Result<u32> {
         let request = pb::PurgeHistoryRequest { key: key.into(), ..Default::default() };
         Ok(self.raw.purge_history(request).await?.purged)
     }
 
     /// Like [`Self::purge_history`], for all keys with this prefix, which must not be empty. The purge
-    /// is not atomic, so repeat it after an error. Needs cluster version 7.
+    /// is not atomic, so repeat it after an error.
     pub async fn purge_history_prefix(&self, prefix: impl Into<String>) -> Result<u64> {
         let prefix = prefix.into();
         if prefix.is_empty() {
@@ -96,7 +96,7 @@ impl EnableHistory {
     }
 
     /// Delays the effect of a lower limit, so that another call can raise the limit again without a
-    /// loss. By default, a lower limit deletes versions at once. Needs cluster version 7.
+    /// loss. By default, a lower limit deletes versions at once.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.message.grace_seconds = self.call.check(period("grace", grace)).unwrap_or_default();
         self

@@ -8,10 +8,10 @@ use crate::proto::v1 as pb;
 
 impl Client {
     /// Creates an index on one to four fields, and waits for its build.
-    /// Repeating a definition is not an error. Needs the admin permission and cluster version 4.
+    /// Repeating a definition is not an error. Needs the admin permission.
     ///
-    /// A field is a JSON Pointer or, with cluster version 5, any
-    /// [`FieldExpression`](crate::FieldExpression). Filters and orderings use the index automatically.
+    /// A field is a JSON Pointer or any [`FieldExpression`](crate::FieldExpression).
+    /// Filters and orderings use the index automatically.
     ///
     /// If the definition is probably a mistake, such as a `*` in the prefix, the server's warning is
     /// logged with `tracing`.
@@ -57,7 +57,7 @@ impl CreateIndex {
 
     /// Indexes only the keys that start with this pattern, in which a segment `*` stands for any
     /// one segment, as in `tenants/*/orders/`. The index serves ranges within one matching prefix.
-    /// Excludes [`Self::prefix`] and [`Self::segments`], and needs cluster version 6.
+    /// Excludes [`Self::prefix`] and [`Self::segments`].
     pub fn pattern(mut self, pattern: impl Into<String>) -> Self {
         self.message.pattern = pattern.into();
         if self.message.pattern.is_empty() {

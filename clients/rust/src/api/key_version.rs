@@ -34,8 +34,8 @@ impl KeyVersion {
         self.0.deleted
     }
 
-    /// Returns the time of the change. From cluster version 7, all changes of a transaction have one
-    /// time, which is not before that of any version that the transaction read or replaced.
+    /// Returns the time of the change. All changes of a transaction have one time, which is not
+    /// before that of any version that the transaction read or replaced.
     pub fn time(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.0.time_ms)
     }

@@ -12,7 +12,7 @@ use crate::proto::v1 as pb;
 
 impl Client {
     /// Reads a key as it was at `time`, and returns `None` if the key did not exist then. Fails
-    /// unless the key's [history](Self::enable_history) reaches that time. Needs cluster version 7.
+    /// unless the key's [history](Self::enable_history) reaches that time.
     ///
     /// The entry's TTL is the full lifetime that the key had then.
     pub async fn get_at(&self, key: impl Into<String>, time: SystemTime) -> Result<Option<Entry>> {

@@ -7,8 +7,7 @@ use super::{Client, Entry, Error, QueryTest, Result, ResultStream};
 use crate::proto::v1 as pb;
 
 impl Client {
-    /// Like [`Self::range`], but can also order by fields and test membership. Needs cluster
-    /// version 4.
+    /// Like [`Self::range`], but can also order by fields and test membership.
     ///
     /// ```
     /// # use futures::TryStreamExt;
@@ -55,7 +54,7 @@ macro_rules! selection {
         }
 
         /// Makes the tests and the ordering compare the strings at these JSON Pointers, and at those
-        /// of earlier calls, case-folded. Needs cluster version 5.
+        /// of earlier calls, case-folded.
         pub fn ignore_case(
             mut self,
             pointers: impl IntoIterator<Item = impl Into<String>>,
@@ -66,14 +65,14 @@ macro_rules! selection {
 
         /// Compares the RFC 3339 strings at these JSON Pointers, and at those of earlier calls, as
         /// instants. An operand is such a string, a [`Timestamp`](crate::Timestamp), or another
-        /// type that serializes as one. Needs cluster version 6.
+        /// type that serializes as one.
         pub fn as_time(mut self, pointers: impl IntoIterator<Item = impl Into<String>>) -> Self {
             self.message.as_time.extend(pointers.into_iter().map(Into::into));
             self
         }
 
         /// Uses this index instead of the planner's choice, and fails if the index cannot serve the
-        /// query. Needs cluster version 5.
+        /// query.
         pub fn index(mut self, name: impl Into<String>) -> Self {
             self.message.index = name.into();
             self
@@ -94,7 +93,7 @@ macro_rules! ordering {
 
         /// Orders by up to four fields, such as `["-/total", "/name"]`, where `-` means descending.
         /// Ties are in key order, in the direction of the last field. Excludes [`Self::order_by`],
-        /// and needs a suitable index and cluster version 5.
+        /// and needs a suitable index.
         pub fn sort(mut self, fields: impl IntoIterator<Item = impl Into<String>>) -> Self {
             self.message.sort = fields.into_iter().map(Into::into).collect();
             self

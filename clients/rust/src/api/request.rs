@@ -146,7 +146,7 @@ macro_rules! options {
     };
     (@ comment) => {
         /// Adds a comment of 1 to 256 bytes to the [history](crate::Client::history). The write
-        /// fails if no history policy covers any of its keys. Needs cluster version 6.
+        /// fails if no history policy covers any of its keys.
         pub fn comment(mut self, comment: impl Into<String>) -> Self {
             self.message.comment = Some(comment.into());
             self

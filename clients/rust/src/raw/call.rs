@@ -175,10 +175,6 @@ impl Client {
             let left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
             let timeout = policy.timeout.into_iter().chain(left).min();
             let deadline = timeout.and_then(|timeout| now.checked_add(timeout));
-            if policy.version_min > 0 {
-                self.require_version_within(policy.version_min, timeout.unwrap_or(self.timeout))
-                    .await?;
-            }
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 let message = "the deadline expired before the request was sent".to_owned();
                 return Err(Failure::new(

@@ -14,7 +14,7 @@ use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 
 use super::peer::Peer;
 use super::router::{EPOCH_HEADER, Router};
-use super::{Client, Failure, Shared, failover, lock_ttl};
+use super::{Client, Failure, Shared, failover};
 use crate::Endpoint;
 use crate::tls::{CallerSecurity, SecuritySource};
 
@@ -92,8 +92,7 @@ impl Shared {
             security,
             router: routing.then(|| Router::new(uses_tls)),
             hedging_resumes: parking_lot::Mutex::default(),
-            cluster_version: AtomicU32::new(0),
-            lock_ttl: AtomicU32::new(lock_ttl::MIN),
+            lock_ttl: AtomicU32::new(0),
             received_bytes: Arc::default(),
             closed: CancellationToken::new(),
         })

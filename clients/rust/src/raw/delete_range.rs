@@ -15,7 +15,7 @@ use crate::proto::v1::DeleteRangeRequest;
 impl Client {
     /// Deletes the keys in a range. Returns the total count that the nodes reported.
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<u64, Failure> {
-        let policy = CallPolicy::part().with_comment(request.comment.as_deref());
+        let policy = CallPolicy::part();
         let (mut deleted, mut waits, mut unknown) = (0, Backoff::default(), None);
         loop {
             let delete = async |channel, request| kv(channel).delete_range(request).await;

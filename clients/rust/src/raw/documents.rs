@@ -8,23 +8,21 @@ use crate::proto::v1::{CountRequest, PatchRequest, PatchResponse, TouchRequest, 
 impl Client {
     /// Sets or removes a key's TTL. Adds a `request_id` if there is none.
     pub async fn touch(&self, mut request: TouchRequest) -> Result<TouchResponse, Failure> {
-        let policy = CallPolicy::hedged_write(self.timeout).needs_version_3(true);
+        let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, pipelined!(self, "Touch", touch)).await
     }
 
     /// Changes part of a document. Adds a `request_id` if there is none.
     pub async fn patch(&self, mut request: PatchRequest) -> Result<PatchResponse, Failure> {
-        let policy = CallPolicy::hedged_write(self.timeout)
-            .needs_version_3(true)
-            .with_comment(request.comment.as_deref());
+        let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, pipelined!(self, "Patch", patch)).await
     }
 
     /// Counts the keys in a range by adding up all pages. The timeout applies to each page.
     pub async fn count(&self, mut request: CountRequest) -> Result<u64, Failure> {
-        let policy = CallPolicy::read(self.timeout).needs_version_3(true);
+        let policy = CallPolicy::read(self.timeout);
         let mut total = 0;
         loop {
             let page = self

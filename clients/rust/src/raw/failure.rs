@@ -40,8 +40,6 @@ pub(super) enum Origin {
     TlsHandshake,
     /// The server responded to the TLS handshake in plaintext.
     PlaintextServer,
-    /// The client found the cluster version too low.
-    VersionCheck,
     /// A transport error with this code left the outcome of a write unknown.
     Transport(Code),
     Other,
@@ -134,9 +132,9 @@ impl Failure {
         self.origin == Origin::PlaintextServer
     }
 
-    /// True if the request had no effect because the cluster version is too low for it.
+    /// True if the request had no effect because the node's release does not have the call.
     pub fn is_unsupported(&self) -> bool {
-        self.origin == Origin::VersionCheck
+        self.is_unimplemented()
     }
 
     /// Returns the prefix of the tenant whose quota rejected the write, or `None` for any other

@@ -1,19 +1,17 @@
 //! The calls of `HistoryService` and `PastStateService`.
 
-use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
 use super::query::{POLL_INTERVAL_FIRST, POLL_INTERVAL_MAX, failed_precondition};
-use super::version::{KEY_HISTORY_VERSION, PAST_READS_VERSION, versioned_calls};
-use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, request_id};
+use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, request_id, service_calls};
 use crate::proto::v1 as pb;
 use crate::proto::v1::history_service_client::HistoryServiceClient;
 use crate::proto::v1::past_state_service_client::PastStateServiceClient;
 
 impl Client {
-    versioned_calls! {
-        history, KEY_HISTORY_VERSION;
+    service_calls! {
+        history;
         /// Returns the history policies.
         pub fn list_history_policies: list_history_policies(ListHistoryPoliciesRequest) -> ListHistoryPoliciesResponse, read;
         /// Reads one page of the versions of a key or a prefix.
@@ -21,71 +19,28 @@ impl Client {
         pub(super) fn plan_rollback_page: plan_rollback(PlanRollbackRequest) -> PlanRollbackResponse, read;
         fn send_get_version: get_version(GetVersionRequest) -> GetVersionResponse, read;
         fn send_rollback: rollback(RollbackRequest) -> RollbackResponse, hedged_write;
-        fn enable_history_v6: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
-        fn disable_history_v6: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
-        fn purge_history_v6: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;
+        /// Creates or changes a history policy, which may not be ready yet. Idempotent.
+        pub fn enable_history:  enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
+        /// Removes a policy and its history. Idempotent, but `disabled` may be false after a retry.
+        pub fn disable_history: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
+        /// Deletes the past versions of a key. `purged` may be too low after a retry.
+        pub fn purge_history: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;
     }
 
-    versioned_calls! {
-        past_states, PAST_READS_VERSION;
+    service_calls! {
+        past_states;
         /// Reads a key, or one page of a prefix, as it was at a past time.
         pub fn read_at: read_at(ReadAtRequest) -> ReadAtResponse, read;
         /// Counts one page of the versions that a purge or lower limits would delete.
         pub fn count_versions: count_versions(CountVersionsRequest) -> CountVersionsResponse, read;
     }
 
-    versioned_calls! {
-        history, PAST_READS_VERSION;
-        fn enable_history_v7: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
-        fn disable_history_v7: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
-        fn purge_history_v7: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;
-    }
-
-    /// Creates or changes a history policy, which may not be ready yet. Idempotent. A pattern or a
-    /// grace period needs cluster version 7.
-    pub fn enable_history(
-        &self,
-        request: pb::EnableHistoryRequest,
-    ) -> BoxFuture<'_, Result<pb::EnableHistoryResponse, Failure>> {
-        if request.pattern.is_empty() && request.delimiter.is_empty() && request.grace_seconds == 0
-        {
-            self.enable_history_v6(request)
-        } else {
-            self.enable_history_v7(request)
-        }
-    }
-
-    /// Removes a policy and its history. Idempotent, but `disabled` may be false after a retry.
-    pub fn disable_history(
-        &self,
-        request: pb::DisableHistoryRequest,
-    ) -> BoxFuture<'_, Result<pb::DisableHistoryResponse, Failure>> {
-        if request.pattern.is_empty() {
-            self.disable_history_v6(request)
-        } else {
-            self.disable_history_v7(request)
-        }
-    }
-
-    /// Deletes the past versions of a key. `purged` may be too low after a retry.
-    pub fn purge_history(
-        &self,
-        request: pb::PurgeHistoryRequest,
-    ) -> BoxFuture<'_, Result<pb::PurgeHistoryResponse, Failure>> {
-        if request.prefix.is_none() {
-            self.purge_history_v6(request)
-        } else {
-            self.purge_history_v7(request)
-        }
-    }
-
     /// Deletes the past versions of all keys with `prefix`, page by page, and returns their number.
-    /// Needs cluster version 7.
     pub async fn purge_history_prefix(&self, prefix: String) -> Result<u64, Failure> {
         let mut request = pb::PurgeHistoryRequest { prefix: Some(prefix), ..Default::default() };
         let mut purged = 0;
         loop {
-            let page = self.purge_history_v7(request.clone()).await?;
+            let page = self.purge_history(request.clone()).await?;
             purged += u64::from(page.purged);
             if page.next_page_token.is_empty() {
                 return Ok(purged);

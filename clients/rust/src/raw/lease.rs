@@ -41,11 +41,9 @@ impl Client {
         mut request: GrantLeaseRequest,
     ) -> Result<GrantLeaseResponse, Failure> {
         request.request_id.get_or_insert_with(request_id);
-        self.call(
-            CallPolicy::hedged_write(self.timeout).needs_version_3(true),
-            &request,
-            |channel, request| async move { kv(channel).grant_lease(request).await },
-        )
+        self.call(CallPolicy::hedged_write(self.timeout), &request, |channel, request| async move {
+            kv(channel).grant_lease(request).await
+        })
         .await
     }
 
@@ -54,11 +52,9 @@ impl Client {
         &self,
         request: RenewLeasesRequest,
     ) -> Result<RenewLeasesResponse, Failure> {
-        self.call(
-            CallPolicy::hedged_write(self.timeout).needs_version_3(true),
-            &request,
-            |channel, request| async move { kv(channel).renew_leases(request).await },
-        )
+        self.call(CallPolicy::hedged_write(self.timeout), &request, |channel, request| async move {
+            kv(channel).renew_leases(request).await
+        })
         .await
     }
 
@@ -67,21 +63,17 @@ impl Client {
         &self,
         request: RevokeLeaseRequest,
     ) -> Result<RevokeLeaseResponse, Failure> {
-        self.call(
-            CallPolicy::hedged_write(self.timeout).needs_version_3(true),
-            &request,
-            |channel, request| async move { kv(channel).revoke_lease(request).await },
-        )
+        self.call(CallPolicy::hedged_write(self.timeout), &request, |channel, request| async move {
+            kv(channel).revoke_lease(request).await
+        })
         .await
     }
 
     /// Describes a lease.
     pub async fn get_lease(&self, request: GetLeaseRequest) -> Result<GetLeaseResponse, Failure> {
-        self.call(
-            CallPolicy::read(self.timeout).needs_version_3(true),
-            &request,
-            |channel, request| async move { kv(channel).get_lease(request).await },
-        )
+        self.call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+            kv(channel).get_lease(request).await
+        })
         .await
     }
 
@@ -90,11 +82,9 @@ impl Client {
         &self,
         request: ListLeasesRequest,
     ) -> Result<ListLeasesResponse, Failure> {
-        self.call(
-            CallPolicy::read(self.timeout).needs_version_3(true),
-            &request,
-            |channel, request| async move { kv(channel).list_leases(request).await },
-        )
+        self.call(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+            kv(channel).list_leases(request).await
+        })
         .await
     }
 
@@ -102,7 +92,7 @@ impl Client {
     pub async fn lease(&self, ttl: u32) -> Result<Lease, Failure> {
         // Connect first, so that the time for connecting does not count against the TTL.
         let client = self.with_deadline(Instant::now() + self.timeout);
-        client.require_version_3().await?;
+        client.read_ring_once().await?;
         let sent = Instant::now();
         let granted = client.grant_lease(GrantLeaseRequest { ttl, request_id: None }).await?;
         Ok(Lease::new(self, granted.id, ttl, sent))

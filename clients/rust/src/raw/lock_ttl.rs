@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering;
 use tonic::metadata::MetadataMap;
 
 use super::{Client, Failure};
+use crate::proto::v1::GetRingRequest;
 
 const HEADER: &str = "kvstore-lock-ttl";
 
 /// The lowest default in seconds. It also applies if a node sends no valid header.
-pub(super) const MIN: u32 = 10;
+const MIN: u32 = 10;
 
 const MAX: u32 = 3600;
 
@@ -17,8 +18,16 @@ impl Client {
     /// Returns the TTL in seconds with which a lock outlasts a Raft election in this cluster: ten
     /// election timeouts, and at least 10 s.
     pub async fn default_lock_ttl(&self) -> Result<u32, Failure> {
-        self.with_failover(|| self.require_version_3()).await?;
+        self.with_failover(|| self.read_ring_once()).await?;
         Ok(self.shared.lock_ttl.load(Ordering::Relaxed))
+    }
+
+    /// Reads the ring, unless this client has done so before.
+    pub(super) async fn read_ring_once(&self) -> Result<(), Failure> {
+        if self.shared.lock_ttl.load(Ordering::Relaxed) == 0 {
+            self.get_ring(GetRingRequest {}).await?;
+        }
+        Ok(())
     }
 
     /// Stores the default from the headers of a `GetRing` response.

@@ -44,7 +44,6 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod usage;
-mod version;
 mod watch;
 
 use std::borrow::Cow;
@@ -132,9 +131,7 @@ struct Shared {
     router: Option<Router>,
     /// The end of the pause after a needless hedge.
     hedging_resumes: parking_lot::Mutex<Option<Instant>>,
-    /// The highest cluster version that a version check has seen.
-    cluster_version: AtomicU32,
-    /// The default TTL of locks in seconds, from the last `GetRing` response.
+    /// The default TTL of locks in seconds, from the last `GetRing` response, or 0 before the first.
     lock_ttl: AtomicU32,
     /// The bytes that all connections have received.
     received_bytes: Arc<AtomicU64>,
@@ -165,20 +162,42 @@ macro_rules! unary {
     };
 }
 
+/// Defines methods that call an RPC of the given service.
+macro_rules! service_calls {
+    (
+        $service:ident;
+        $($(#[$doc:meta])* $visibility:vis fn $name:ident: $rpc:ident($request:ident) -> $response:ident, $policy:ident;)+
+    ) => {
+        $(
+            $(#[$doc])*
+            $visibility fn $name(
+                &self,
+                request: pb::$request,
+            ) -> futures::future::BoxFuture<'_, Result<pb::$response, Failure>> {
+                Box::pin(async move {
+                    let policy = super::CallPolicy::$policy(self.timeout);
+                    self.call(policy, &request, |channel, request| async move {
+                        $service(channel).$rpc(request).await
+                    })
+                    .await
+                })
+            }
+        )+
+    };
+}
+use service_calls;
+
 impl Client {
     /// Stores one value. Adds a `request_id` if there is none.
     pub async fn put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
-        let policy = CallPolicy::hedged_write(self.timeout)
-            .needs_version_3(request.keep_ttl || request.lease.is_some())
-            .needs_version(if request.if_exists { version::IF_EXISTS_VERSION } else { 0 })
-            .with_comment(request.comment.as_deref());
+        let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, pipelined!(self, "Put", put)).await
     }
 
     /// Reads one key. Returns `None` if the key does not exist.
     pub async fn get(&self, request: GetRequest) -> Result<Option<GetResponse>, Failure> {
-        let policy = CallPolicy::read(self.timeout).needs_version_3(request.pointer.is_some());
+        let policy = CallPolicy::read(self.timeout);
         match self.routed(policy, &request, pipelined!(self, "Get", get)).await {
             Err(failure) if failure.reason == "KEY_NOT_FOUND" => Ok(None),
             other => other.map(Some),
@@ -187,17 +206,14 @@ impl Client {
 
     /// Removes one key. Adds a `request_id` if there is none.
     pub async fn delete(&self, mut request: DeleteRequest) -> Result<DeleteResponse, Failure> {
-        let policy =
-            CallPolicy::hedged_write(self.timeout).with_comment(request.comment.as_deref());
+        let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, pipelined!(self, "Delete", delete)).await
     }
 
     /// Executes a transaction. Adds a `request_id` if there is none.
     pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
-        let policy = CallPolicy::hedged_write(self.timeout)
-            .needs_version_3(version::txn_needs_version_3(&request))
-            .with_comment(request.comment.as_deref());
+        let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
         self.routed(
             policy,
@@ -212,8 +228,7 @@ impl Client {
         &self,
         mut request: BatchPutRequest,
     ) -> Result<BatchPutResponse, Failure> {
-        let policy =
-            CallPolicy::hedged_write(self.timeout).with_comment(request.comment.as_deref());
+        let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
         self.routed(policy, &request, |channel, request| async move {
             kv(channel).batch_put(request).await
@@ -242,11 +257,7 @@ impl Client {
     /// Reads one page of a range.
     pub fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, Failure>> {
         Box::pin(async move {
-            let policy = CallPolicy::read(self.timeout).needs_version_3(
-                !(request.filter.is_empty()
-                    && request.fields.is_empty()
-                    && request.delimiter.is_empty()),
-            );
+            let policy = CallPolicy::read(self.timeout);
             self.routed(policy, &request, |channel, request| async move {
                 kv(channel).range(request).await
             })

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Failure;
 use super::bandwidth::BYTES_PER_SECOND_MIN;
-use super::version::KEY_HISTORY_VERSION;
 
 /// Maximum number of retries after the first attempt.
 const RETRIES_MAX: u32 = 10;
@@ -31,8 +30,6 @@ pub(crate) struct CallPolicy {
     pub(super) is_stream: bool,
     /// Whether an attempt may be duplicated. The duplicate may arrive after the call has returned.
     pub(super) may_hedge: bool,
-    /// The cluster version that the call checks first, within its deadline, or 0 for no check.
-    pub(super) version_min: u32,
     /// The size of the request, or 0 if the client has no send window.
     pub(super) request_bytes: usize,
 }
@@ -57,7 +54,6 @@ impl CallPolicy {
             sends_deadline: true,
             is_stream: false,
             may_hedge: false,
-            version_min: 0,
             request_bytes: 0,
         }
     }
@@ -105,21 +101,6 @@ impl CallPolicy {
     /// Policy for opening a stream.
     pub(crate) const fn stream(timeout: Duration) -> Self {
         Self { sends_deadline: false, ..Self::new(RetryCondition::Read, Some(timeout)) }
-    }
-
-    /// Sets whether the call first checks for cluster version 3.
-    pub(crate) const fn needs_version_3(self, needs_version_3: bool) -> Self {
-        if needs_version_3 { self.needs_version(3) } else { self }
-    }
-
-    /// Checks the cluster version if the write has a comment, which an older node would drop.
-    pub(super) const fn with_comment(self, comment: Option<&str>) -> Self {
-        if comment.is_some() { self.needs_version(KEY_HISTORY_VERSION) } else { self }
-    }
-
-    /// Raises the cluster version that the call checks first.
-    pub(super) const fn needs_version(self, version_min: u32) -> Self {
-        if version_min > self.version_min { Self { version_min, ..self } } else { self }
     }
 
     /// False for calls that ask one particular node about itself.

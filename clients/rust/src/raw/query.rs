@@ -7,11 +7,8 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
 use super::call::CallPolicy;
-use super::failure::Origin;
-use super::version::MULTI_TENANCY_VERSION;
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX};
 use crate::proto::v1::aggregation_service_client::AggregationServiceClient;
-use crate::proto::v1::membership_test::Test;
 use crate::proto::v1::query_service_client::QueryServiceClient;
 use crate::proto::v1::{
     AggregateRequest, AggregateResponse, CreateIndexRequest, CreateIndexResponse, DropIndexRequest,
@@ -23,23 +20,15 @@ pub(super) const POLL_INTERVAL_FIRST: Duration = Duration::from_millis(20);
 
 pub(super) const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
-const QUERY_VERSION_WITH_OPTIONS: u32 = 2;
-
-/// The first `QueryResponse.query_version` of nodes that apply `as_time`.
-const QUERY_VERSION_WITH_TIMES: u32 = 3;
-
 impl Client {
-    /// Reads or counts one page of a query. Fails if the node is too old for one of its options.
+    /// Reads or counts one page of a query.
     pub fn query(&self, request: QueryRequest) -> BoxFuture<'_, Result<QueryResponse, Failure>> {
         Box::pin(async move {
-            let policy = CallPolicy::read(self.timeout).needs_version(version_to_check(&request));
+            let policy = CallPolicy::read(self.timeout);
             self.routed(policy, &request, |channel, request| async move {
                 queries(channel).query(request).await
             })
             .await
-            .map_err(explain_unimplemented)
-            .and_then(|response| check_query_version(&request, response))
         })
     }
 
@@ -50,7 +39,7 @@ impl Client {
         request: AggregateRequest,
     ) -> BoxFuture<'_, Result<AggregateResponse, Failure>> {
         Box::pin(async move {
-            let policy = CallPolicy::read(self.timeout).needs_version(MULTI_TENANCY_VERSION);
+            let policy = CallPolicy::read(self.timeout);
             self.routed(policy, &request, |channel, request| async move {
                 aggregations(channel).aggregate(request).await
             })
@@ -64,15 +53,12 @@ impl Client {
         &self,
         request: CreateIndexRequest,
     ) -> Result<CreateIndexResponse, Failure> {
-        // An older node would ignore the pattern, and index all keys.
-        let version = if request.pattern.is_empty() { 0 } else { MULTI_TENANCY_VERSION };
-        let policy = CallPolicy::write(self.timeout).needs_version(version);
+        let policy = CallPolicy::write(self.timeout);
 
         self.call(policy, &request, |channel, request| async move {
             queries(channel).create_index(request).await
         })
         .await
-        .map_err(explain_unimplemented)
     }
 
     /// Returns the indexes and the progress of their builds.
@@ -84,7 +70,6 @@ impl Client {
             queries(channel).list_indexes(request).await
         })
         .await
-        .map_err(explain_unimplemented)
     }
 
     /// Drops an index. Idempotent, but `dropped` may be false after a retry.
@@ -96,7 +81,6 @@ impl Client {
             queries(channel).drop_index(request).await
         })
         .await
-        .map_err(explain_unimplemented)
     }
 
     /// Polls until `index` is ready, and returns its final state. `report` receives the progress or
@@ -145,57 +129,10 @@ fn aggregations(channel: Channel) -> AggregationServiceClient<Channel> {
     AggregationServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
-/// Returns the cluster version to check before `request` is sent, or 0 for no check.
-fn version_to_check(request: &QueryRequest) -> u32 {
-    let has_contains_any =
-        request.membership.iter().any(|it| matches!(it.test, Some(Test::ContainsAny(_))));
-    if has_contains_any || !request.as_time.is_empty() { MULTI_TENANCY_VERSION } else { 0 }
-}
-
 /// Compares the whole definition, because a name can be reused after its index is dropped.
 fn is_same(a: &Index, b: &Index) -> bool {
     (&a.name, &a.prefix, &a.fields) == (&b.name, &b.prefix, &b.fields)
         && (a.segments, &a.delimiter, &a.pattern) == (b.segments, &b.delimiter, &b.pattern)
-}
-
-/// Converts the response of a node that has no `QueryService` to an unsupported-version failure.
-fn explain_unimplemented(failure: Failure) -> Failure {
-    if !failure.is_unimplemented() {
-        return failure;
-    }
-
-    let message = "this request needs cluster version 4, but a node runs release 0.3.0 or earlier; \
-                   upgrade all nodes, then run `kvstore cluster upgrade`";
-    unsupported(message)
-}
-
-/// Rejects the page of a node that ignored an option. Every page is checked, because each may come
-/// from a different node.
-fn check_query_version(
-    request: &QueryRequest,
-    response: QueryResponse,
-) -> Result<QueryResponse, Failure> {
-    if !request.as_time.is_empty() && response.query_version < QUERY_VERSION_WITH_TIMES {
-        return Err(unsupported(
-            "a query that compares times needs cluster version 6, but a node runs release 0.5.0 \
-             or earlier; upgrade all nodes, then run `kvstore cluster upgrade`",
-        ));
-    }
-
-    let suits_any_node =
-        request.sort.is_empty() && request.ignore_case.is_empty() && request.index.is_empty();
-    if suits_any_node || response.query_version >= QUERY_VERSION_WITH_OPTIONS {
-        return Ok(response);
-    }
-
-    Err(unsupported(
-        "a query with sort fields, case-insensitive fields or a named index needs cluster version \
-         5, but a node runs release 0.4.0; upgrade all nodes, then run `kvstore cluster upgrade`",
-    ))
-}
-
-fn unsupported(message: &str) -> Failure {
-    Failure { origin: Origin::VersionCheck, ..failed_precondition(message.to_owned()) }
 }
 
 fn still_building(index: &Index) -> Failure {

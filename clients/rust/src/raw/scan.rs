@@ -106,12 +106,6 @@ impl<'a> Scan<'a> {
 
     /// Opens a stream of the remaining items. This call has its own retries.
     async fn open(&self, deadline: Instant) -> Result<Stream<ScanResponse>, Failure> {
-        let is_query = !(self.request.filter.is_empty() && self.request.fields.is_empty());
-        if is_query {
-            // Not part of the policy below, whose timeout is a day for a filtered scan.
-            let client = &*self.client;
-            client.with_failover(|| client.require_version_3()).await?;
-        }
         let is_filtered = !self.request.filter.is_empty();
         let limit = if is_filtered { FILTERED_SILENCE_MAX } else { self.client.timeout };
         let policy = CallPolicy::stream(limit);

@@ -16,7 +16,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
 
 use super::call::{CallPolicy, Target};
-use super::version::{IF_EXISTS_VERSION, KEY_HISTORY_VERSION};
 use super::{Client, Failure, Stream, kv};
 use crate::Endpoint;
 use crate::proto::v1::session_request::Operation;
@@ -125,7 +124,7 @@ impl Session {
         let is_write = !matches!(operation, Operation::Get(_) | Operation::BatchGet(_));
         let client = self.client.clone();
 
-        let queued = timeout(limit, self.enqueue(operation, limit)).await;
+        let queued = timeout(limit, self.enqueue(operation)).await;
         let SentOperation { response, target, in_flight } =
             queued.map_err(|_| client.record_timeout(&self.target.lock(), limit, false))??;
         Ok(async move {
@@ -165,15 +164,8 @@ impl Session {
         Ok(())
     }
 
-    async fn enqueue(
-        &self,
-        operation: Operation,
-        limit: Duration,
-    ) -> Result<SentOperation, Failure> {
+    async fn enqueue(&self, operation: Operation) -> Result<SentOperation, Failure> {
         let mut stream = self.stream.lock().await;
-        if let Some(version) = required_version(&operation) {
-            self.client.with_timeout(limit).require_version_within(version, limit).await?;
-        }
         if stream.is_outdated(&self.client).await {
             // Boxed because the future is large, and few operations need it.
             Box::pin(self.replace(&mut stream)).await?;
@@ -233,33 +225,4 @@ fn ended(endpoint: &Endpoint, cause: Option<&Failure>) -> Failure {
     let cause = cause.map_or_default(|cause| format!(" ({cause})"));
     let message = format!("the session with {} has ended{cause}; open a new one", endpoint.url());
     Failure::new(Code::Unavailable, "", message, false)
-}
-
-/// Returns the cluster version below which a node would ignore part of `operation`.
-fn required_version(operation: &Operation) -> Option<u32> {
-    match operation {
-        Operation::Put(put) if put.if_exists => Some(IF_EXISTS_VERSION),
-        _ if has_comment(operation) => Some(KEY_HISTORY_VERSION),
-        _ => needs_version_3(operation).then_some(3),
-    }
-}
-
-fn has_comment(operation: &Operation) -> bool {
-    match operation {
-        Operation::Put(put) => put.comment.is_some(),
-        Operation::Delete(delete) => delete.comment.is_some(),
-        Operation::Patch(patch) => patch.comment.is_some(),
-        Operation::BatchPut(batch) => batch.comment.is_some(),
-        Operation::Txn(txn) => txn.comment.is_some(),
-        _ => false,
-    }
-}
-
-fn needs_version_3(operation: &Operation) -> bool {
-    match operation {
-        Operation::Get(get) => get.pointer.is_some(),
-        Operation::Put(put) => put.keep_ttl || put.lease.is_some(),
-        Operation::Delete(_) | Operation::BatchPut(_) | Operation::BatchGet(_) => false,
-        _ => true,
-    }
 }

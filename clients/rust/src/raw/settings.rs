@@ -5,9 +5,6 @@ use futures::future::BoxFuture;
 use super::{CallPolicy, Client, Failure, admin};
 use crate::proto::admin::{UpdateClusterSettingsRequest, UpdateClusterSettingsResponse};
 
-/// The cluster version that introduced leader zones.
-const LEADER_ZONES_VERSION: u32 = 7;
-
 impl Client {
     /// Updates the cluster-wide settings. A new backup schedule has a long deadline, because the nodes
     /// first check their target.
@@ -21,10 +18,8 @@ impl Client {
             CallPolicy::mutation(self.timeout)
         };
 
-        // An older node would ignore the leader zones.
-        let version = if request.leader_zones.is_some() { LEADER_ZONES_VERSION } else { 0 };
         Box::pin(async move {
-            self.call(policy.needs_version(version), &request, |channel, request| async move {
+            self.call(policy, &request, |channel, request| async move {
                 admin(channel).update_cluster_settings(request).await
             })
             .await

@@ -1,13 +1,12 @@
 //! The calls of `UsageService`: usage, activity and quotas.
 
-use super::version::{MULTI_TENANCY_VERSION, versioned_calls};
-use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX};
+use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, service_calls};
 use crate::proto::v1 as pb;
 use crate::proto::v1::usage_service_client::UsageServiceClient;
 
 impl Client {
-    versioned_calls! {
-        usage, MULTI_TENANCY_VERSION;
+    service_calls! {
+        usage;
         /// Returns the keys and bytes below a prefix, by folder.
         pub fn get_usage: get_usage(GetUsageRequest) -> GetUsageResponse, read;
         /// Returns the busiest keys and users.

@@ -18,7 +18,8 @@ use crate::proto::v1::{WatchRequest, WatchResponse};
 /// seconds.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 
-/// The same limit for release 0.2.0, which has no heartbeats and sends a token every 30 seconds.
+/// The limit doubles up to this time after each silent stream. It also applies until the first
+/// heartbeat.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 /// Maximum delay between reconnects once the backoff has run out of retries.
@@ -107,8 +108,7 @@ impl<'a> Watch<'a> {
     /// Opens a stream, or reads from the open one.
     async fn step(&mut self) -> Result<Option<WatchResponse>, Failure> {
         let Some(stream) = &mut self.stream else {
-            let is_query = !(self.request.filter.is_empty() && self.request.fields.is_empty());
-            let policy = CallPolicy::stream(self.client.timeout).needs_version_3(is_query);
+            let policy = CallPolicy::stream(self.client.timeout);
             let watch = |channel, request| async move { kv(channel).watch(request).await };
             let client = &*self.client;
             let request = &self.request;

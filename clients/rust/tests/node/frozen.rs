@@ -12,7 +12,7 @@ use crate::{eventually, in_time, kind, next, node, setup};
 #[derive(Clone, Copy, PartialEq)]
 enum Moment {
     BeforeConnecting,
-    /// After an earlier call has connected and checked the cluster version.
+    /// After an earlier call has connected.
     BeforeCall,
     MidStream,
 }

@@ -11,7 +11,7 @@ mod versions;
 
 use std::sync::Arc;
 
-use kvstore_core::cluster::{Capability, HistoryCatalog};
+use kvstore_core::cluster::HistoryCatalog;
 use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::Instant;
 
@@ -26,10 +26,6 @@ impl Api {
             return Err(unsupported("this server does not support history policies".to_owned()));
         };
 
-        // An upgrade would not help a cluster in etcd mode.
-        if !member.state()?.is_etcd_mode() {
-            self.0.cluster.check_capability(Capability::KeyHistory)?;
-        }
         member.state()?.check_key_history().map_err(|error| unsupported(error.0))?;
         Ok(member)
     }
@@ -37,7 +33,7 @@ impl Api {
     /// Reads the catalog of history policies linearizably.
     pub(crate) async fn confirmed_history(&self, deadline: Instant) -> Result<HistoryCatalog> {
         let node = self.history_member()?.node()?;
-        let state = self.confirmed_state::<HistoryCatalog>(deadline).await?;
+        let state = self.confirmed_state(deadline).await?;
         if !state.key_history().is_unused() {
             return Ok(state.key_history().clone());
         }

@@ -2,7 +2,7 @@
 //! requested keys.
 
 use kvstore_core::cluster::history_time::epoch_of;
-use kvstore_core::cluster::{Capability, HistoryCatalog, HistoryPolicy};
+use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::{Key, Version};
@@ -146,7 +146,6 @@ impl Api {
 
     fn check_past_time(&self, time_ms: u64) -> Result<()> {
         let now_ms = self.history_member()?.node()?.cluster_time().as_millis();
-        self.0.cluster.check_capability(Capability::ConsistentHistory)?;
         if time_ms <= now_ms.saturating_add(AHEAD_MAX_MS) {
             return Ok(());
         }

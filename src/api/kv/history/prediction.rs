@@ -1,7 +1,7 @@
 //! Predicts which tenants a new history policy blocks. The policy records a version of every existing
 //! key, which about doubles the bytes that a quota counts.
 
-use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy, KeyScope, QuotaCatalog};
+use kvstore_core::cluster::{HistoryPolicy, KeyScope, QuotaCatalog};
 use kvstore_core::error::Result;
 use kvstore_db::state_machine::quotas::backfill_bytes;
 use kvstore_net::proto::admin::{BlockedTenant, PredictHistoryRequest, PredictHistoryResponse};
@@ -30,7 +30,7 @@ impl Api {
         let scope =
             parse_scope(prefix.as_deref(), pattern, delimiter, HistoryPolicy::SCOPE_BYTES_MAX)?;
         self.history_member()?;
-        let state = self.confirmed_state::<HistoryCatalog>(call.deadline).await?;
+        let state = self.confirmed_state(call.deadline).await?;
 
         let mut response = PredictHistoryResponse::default();
         let mut quotas = state.quotas().quotas.iter();

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use kvstore_core::cluster::history_time::PurgeRecord;
-use kvstore_core::cluster::{
-    Capability, ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope,
-};
+use kvstore_core::cluster::{ClusterState, HistoryCatalog, HistoryLimits, HistoryPolicy, KeyScope};
 use kvstore_core::error::{Error, Kind, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::Key;
@@ -61,7 +59,6 @@ impl Api {
             check_limits(HistoryLimits { versions, keep_seconds, grace_seconds: 0 })?;
 
             let now = self.history_member()?.node()?.cluster_time();
-            self.0.cluster.check_capability(Capability::ConsistentHistory)?;
             let tokens = PageTokens::new(
                 TokenLayout::Versioned,
                 keys,
@@ -131,17 +128,7 @@ impl Api {
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
 
-            let result =
-                match (&key, self.0.cluster.check_capability(Capability::ConsistentHistory)) {
-                    (_, Ok(())) => {
-                        Box::pin(self.purge_page(router, key.as_ref(), &request, &call)).await
-                    }
-                    (Some(key), Err(_)) => router
-                        .purge_key(key, call.deadline)
-                        .await
-                        .map(|count| (count, String::new())),
-                    (None, Err(error)) => return Err(error),
-                };
+            let result = Box::pin(self.purge_page(router, key.as_ref(), &request, &call)).await;
             // A long purge has one event, for its first page.
             if let Some(event) =
                 purge_event(kind, &result).filter(|_| request.page_token.is_empty())

@@ -87,7 +87,7 @@ impl Api {
     ) -> Result<ListQuotasResponse> {
         self.observed(Rpc::ListQuotas, call.subject(""), async {
             let router = self.router(allow(&call.caller, Permission::Known)?);
-            let state = self.confirmed_state::<QuotaCatalog>(call.deadline).await?;
+            let state = self.confirmed_state(call.deadline).await?;
             let catalog = state.quotas();
 
             let visible = catalog.quotas.iter().filter(|it| concerns(&call.caller, &it.scope));

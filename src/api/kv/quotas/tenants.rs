@@ -47,7 +47,7 @@ impl Api {
             let read_start = |position: &[u8]| String::from_utf8(position.to_vec()).ok();
             let start = tokens(prefix).decode(&request.page_token, read_start)?.unwrap_or_default();
 
-            let state = self.confirmed_state::<QuotaCatalog>(call.deadline).await?;
+            let state = self.confirmed_state(call.deadline).await?;
             if state.quotas().quotas.is_empty() {
                 return Ok(ListTenantsResponse::default());
             }

@@ -7,8 +7,7 @@
 //! The rules of expired certificates are pruned only to make room, earliest expiry first. Pruning
 //! them sooner would let one node with a wrong clock undo all revocations.
 //!
-//! The rules need `Capability::CertificateRules`. Their field is omitted while it is empty, because
-//! release 0.5.0 rejects a document that has it.
+//! The field of the rules is omitted while it is empty.
 
 use std::collections::BTreeMap;
 

@@ -54,8 +54,7 @@ impl Document {
         !self.users.contains_key(name) && self.deleted.covers(name)
     }
 
-    /// Sets the incarnation of a user that was just created. Needs `Capability::LeaseShares`,
-    /// because all nodes must derive the same principal.
+    /// Sets the incarnation of a user that was just created.
     pub fn set_incarnation(&mut self, name: &str, incarnation: u64) {
         assert!(self.users.contains_key(name), "only a user has an incarnation");
         self.incarnations.0.insert(name.to_owned(), incarnation);

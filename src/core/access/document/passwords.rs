@@ -1,8 +1,7 @@
 //! The bcrypt hashes of the passwords with which users log in on the etcd port.
 //!
 //! The hashes are stored beside the users, in the field `passwords`, so that nothing that lists,
-//! logs or replaces a user can reveal or drop a hash. The field needs `Capability::EtcdCredentials`.
-//! It is omitted while it is empty, because release 0.4.0 rejects a document that has it.
+//! logs or replaces a user can reveal or drop a hash. The field is omitted while it is empty.
 
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -2,12 +2,11 @@
 //!
 //! A cluster has at most one job, whether scheduled or manual. A node claims the job before each
 //! attempt. The job's id and attempt number are a fencing token: a node that was replaced cannot
-//! record a result. All transitions need `Capability::BackupJobs`.
+//! record a result.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, CompletedBackup, NodeName, UnknownFields};
-use crate::cluster::{Capability, VersionGate as _};
 
 /// Maximum attempts of a job, so that a backup that crashes its node is not retried forever.
 const ATTEMPTS_MAX: u32 = 3;
@@ -144,11 +143,9 @@ impl ClusterState {
         self.backup_jobs.last_base.as_deref()
     }
 
-    /// Records the backup `name`, unless a node might run later jobs without recording them.
+    /// Records the backup `name`.
     pub fn record_base(&mut self, name: &str) {
-        if self.has_capability(Capability::BaseRecords) {
-            self.backup_jobs.last_base = Some(name.to_owned());
-        }
+        self.backup_jobs.last_base = Some(name.to_owned());
     }
 }
 

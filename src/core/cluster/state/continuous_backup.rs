@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, TransitionError, UnknownFields, refuse};
-use crate::cluster::{Capability, VersionGate as _};
 
 /// The allowed retention in seconds: one minute to 366 days.
 const RETENTION_SECONDS: RangeInclusive<u32> = 60..=366 * 24 * 3_600;
@@ -85,19 +84,13 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails below cluster version 4, without a backup schedule, or if a setting is out of range.
+    /// Fails without a backup schedule, or if a setting is out of range.
     pub fn enable_continuous_backup(
         &mut self,
         retention_seconds: u32,
         interval_seconds: u32,
     ) -> Result<(), TransitionError> {
         ContinuousBackup::validate(retention_seconds, interval_seconds)?;
-        if !self.has_capability(Capability::ContinuousBackup) {
-            return refuse(format!(
-                "continuous backup needs version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::ContinuousBackup.since()
-            ));
-        }
         if self.backups.is_none() {
             return refuse(
                 "continuous backup needs scheduled backups; add --every to `kvstore backup schedule`"
@@ -146,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_settings_and_old_cluster_versions_are_rejected() {
+    fn invalid_settings_are_rejected() {
         let mut state = founded(&["n1"]);
         state.schedule_backups(60, RetentionPolicy::default()).expect("in range");
 
@@ -155,8 +148,6 @@ mod tests {
         }
         let error = state.enable_continuous_backup(7 * 86_400, 1).expect_err("too many points");
         assert!(error.0.contains("at least 3 seconds"), "{error}");
-        state.version = 3;
-        state.enable_continuous_backup(3_600, 10).expect_err("an old version");
 
         assert_eq!(state.continuous_backup(), None);
     }

@@ -4,7 +4,6 @@
 //! gives up its leaderships, and is not replaced automatically however long it is down.
 
 use super::{ClusterState, NodeLifecycle, NodeName, ReplicaNumber, Shard, TransitionError, refuse};
-use crate::cluster::{Capability, VersionGate as _};
 
 impl ClusterState {
     /// True if an operator has cordoned the node.
@@ -17,20 +16,13 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails below cluster version 4, if the node does not exist or is lost, or if the node is the
-    /// last uncordoned voter of a group.
+    /// Fails if the node does not exist or is lost, or if the node is the last uncordoned voter of a group.
     pub fn cordon(
         &mut self,
         name: &NodeName,
         meta_voters: &[ReplicaNumber],
     ) -> Result<(), TransitionError> {
         let node = self.node(name)?;
-        if !self.has_capability(Capability::Cordons) {
-            return refuse(format!(
-                "cordons need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::Cordons.since()
-            ));
-        }
         if self.is_cordoned(name) {
             return Ok(());
         }
@@ -127,12 +119,9 @@ mod tests {
     }
 
     #[test]
-    fn cordon_needs_a_member_and_cluster_version_4() {
+    fn cordon_needs_a_member() {
         let mut state = founded(&["n1", "n2", "n3"]);
         assert!(state.cordon(&"n9".into(), &META_VOTERS).is_err());
         assert!(state.uncordon(&"n9".into()).is_err());
-
-        state.version = 3;
-        assert!(state.cordon(&"n1".into(), &META_VOTERS).is_err());
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, JoiningNode, NodeName, Settings, TransitionError, refuse};
-use crate::cluster::Capability;
+use crate::cluster::OLDEST_VERSION;
 
 /// The part of the cluster state that exists only in etcd mode.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ impl ClusterState {
     /// which is the id of the only shard.
     pub fn found_etcd(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::found_whole(founders, shards, settings);
-        state.version = state.version.max(Capability::EtcdMode.since());
+        state.version = state.version.max(OLDEST_VERSION);
         state.etcd = Some(EtcdMode::default());
         state.update_format();
         state
@@ -98,9 +98,9 @@ mod tests {
     fn etcd_mode_excludes_older_releases_from_the_start() {
         let silent = JoiningNode { program: None, ..newcomer("n1") };
         let mut state = ClusterState::found_etcd(vec![silent], 4, Settings::default());
-        let old = JoiningNode { program: Some(Release::this(Some(3))), ..newcomer("n2") };
+        let old = JoiningNode { program: Some(Release::unknown()), ..newcomer("n2") };
 
-        assert!(state.admit(old).is_err_and(|error| error.0.contains("version 4")));
+        assert!(state.admit(old).is_err_and(|error| error.0.contains("version 7")));
         assert!(state.to_json().starts_with(br#"{"format":4,"#));
         assert_eq!(ClusterState::from_json(&state.to_json()), Ok(state));
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{ClusterState, TransitionError, refuse};
-use crate::cluster::{Capability, IndexCatalog, IndexDefinition, IndexLimit, VersionGate as _};
+use crate::cluster::{IndexCatalog, IndexDefinition, IndexLimit};
 
 impl ClusterState {
     /// Returns the catalog of secondary indexes.
@@ -15,17 +15,8 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the cluster version is too old, if another definition has the name, or at a limit.
+    /// Fails if another definition has the name, or at a limit.
     pub fn create_index(&mut self, definition: &IndexDefinition) -> Result<bool, TransitionError> {
-        let needed = definition.capability();
-        if !self.has_capability(needed) {
-            return refuse(format!(
-                "{} need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                needed.name(),
-                needed.since()
-            ));
-        }
-
         let name = definition.name();
         match self.indexes.find(name) {
             Some((_, existing)) if existing == definition => return Ok(false),
@@ -54,10 +45,7 @@ impl ClusterState {
     /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
     /// comes from another cluster, as after a recovery.
     pub fn adopt_indexes(&mut self, catalog: &IndexCatalog) {
-        if catalog.generation > self.indexes.generation
-            && self.has_capability(Capability::Indexes)
-            && catalog.indexes.values().all(|it| self.has_capability(it.capability()))
-        {
+        if catalog.generation > self.indexes.generation {
             self.indexes = catalog.clone();
         }
     }
@@ -74,8 +62,8 @@ mod tests {
     use super::*;
     use crate::cluster::{INDEXES_MAX, INDEXES_PER_KEY_MAX, KeyPattern, Settings};
 
-    fn state(version: u32) -> ClusterState {
-        ClusterState { version, ..ClusterState::empty(Vec::new(), 1, Settings::default()) }
+    fn state() -> ClusterState {
+        ClusterState { version: 7, ..ClusterState::empty(Vec::new(), 1, Settings::default()) }
     }
 
     fn index(name: &str, prefix: &str) -> IndexDefinition {
@@ -84,9 +72,7 @@ mod tests {
 
     #[test]
     fn creation_is_idempotent_and_ids_are_not_reused() {
-        assert!(state(3).create_index(&index("a", "")).is_err());
-
-        let mut state = state(4);
+        let mut state = state();
         assert_eq!(state.create_index(&index("a", "")), Ok(true));
         assert_eq!(state.create_index(&index("a", "")), Ok(false));
         assert!(state.create_index(&index("a", "x")).is_err());
@@ -105,25 +91,19 @@ mod tests {
     }
 
     #[test]
-    fn expressions_and_patterns_need_their_cluster_version() {
+    fn expressions_and_patterns_have_their_own_format_versions() {
         let on = |field: &str| IndexDefinition::new("i", "", &[field.into()], None).expect("valid");
         for (index, version) in [(on("-/a"), 5), (on("time(/a)"), 6), (pattern_index("i", "*/"), 6)]
         {
-            let mut new = state(version);
-            assert_eq!(new.create_index(&index), Ok(true));
-
-            let mut old = state(version - 1);
-            let error = old.create_index(&index).expect_err("rejected").0;
-            assert!(error.contains(&format!("version {version}")), "{error}");
-            old.adopt_indexes(new.indexes());
-            assert!(old.indexes().is_unused());
-            assert_eq!(ClusterState::from_json(&new.to_json()), Ok(new));
+            let mut state = state();
+            assert_eq!((state.create_index(&index), index.format_version()), (Ok(true), version));
+            assert_eq!(ClusterState::from_json(&state.to_json()), Ok(state));
         }
     }
 
     #[test]
     fn only_indexes_that_share_a_key_count_towards_its_limit() {
-        let mut state = state(6);
+        let mut state = state();
         for number in 0..35 {
             let index = pattern_index(&format!("i{number}"), &format!("t/*/{}/", number / 7));
             assert_eq!(state.create_index(&index), Ok(true));
@@ -139,7 +119,7 @@ mod tests {
 
     #[test]
     fn indexes_are_limited_for_each_key_and_in_total() {
-        let mut state = state(4);
+        let mut state = state();
         for number in 0..INDEXES_MAX {
             let prefix = format!("{}/", number / INDEXES_PER_KEY_MAX);
             assert_eq!(state.create_index(&index(&format!("i{number}"), &prefix)), Ok(true));

@@ -6,8 +6,7 @@ use super::{ClusterState, TransitionError, refuse};
 use crate::cluster::history_time::TimeRecords;
 use crate::cluster::key_history::PATTERNS_MAX;
 use crate::cluster::{
-    Capability, HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy, KeyScope, PendingLimits,
-    VersionGate as _,
+    HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy, KeyScope, PendingLimits,
 };
 use crate::types::ShardId;
 
@@ -33,18 +32,12 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails in etcd mode, and if the cluster version is too old.
+    /// Fails in etcd mode.
     pub fn check_key_history(&self) -> Result<(), TransitionError> {
         if self.is_etcd_mode() {
             return refuse(
                 "a cluster in etcd mode has no history policies, because it keeps the revisions of all keys until they are compacted; read one with `etcdctl get KEY --rev REVISION`, or open the key's history in the console",
             );
-        }
-        if !self.has_capability(Capability::KeyHistory) {
-            return refuse(format!(
-                "history policies need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::KeyHistory.since()
-            ));
         }
         Ok(())
     }
@@ -61,13 +54,6 @@ impl ClusterState {
         now_ms: u64,
     ) -> Result<bool, TransitionError> {
         self.check_key_history()?;
-        let is_version_7 = self.has_capability(Capability::ConsistentHistory);
-        if !is_version_7 && (!scope.is_prefix() || limits.grace_seconds > 0) {
-            return refuse(format!(
-                "a pattern or a grace period needs version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::ConsistentHistory.since()
-            ));
-        }
 
         let catalog = &mut self.key_history;
         let position =
@@ -84,7 +70,7 @@ impl ClusterState {
         }
 
         // No earlier epoch has versions, so the first epoch covers all times.
-        if is_version_7 && catalog.policies.is_empty() && catalog.times.current_epoch().is_none() {
+        if catalog.policies.is_empty() && catalog.times.current_epoch().is_none() {
             catalog.times.begin_epoch(0, Timestamp::BEGINNING);
         }
 
@@ -109,12 +95,12 @@ impl ClusterState {
         true
     }
 
-    /// Changes the clock epochs or the purges. Has no effect below cluster version 7.
+    /// Changes the clock epochs or the purges.
     pub fn change_history_times(&mut self, change: &dyn Fn(&mut TimeRecords)) {
         let mut times = self.key_history.times.clone();
         change(&mut times);
 
-        if times == self.key_history.times || !self.has_capability(Capability::ConsistentHistory) {
+        if times == self.key_history.times {
             return;
         }
         debug_assert!(times.is_valid());
@@ -130,12 +116,11 @@ impl ClusterState {
         let lacks_epoch = !policies.is_empty() && times.current_epoch().is_none();
         let ends_grace = policies.iter().filter_map(|it| it.pending).any(|it| it.from_ms <= now_ms);
 
-        self.has_capability(Capability::ConsistentHistory)
-            && (lacks_epoch || ends_grace || times.has_expired_purges(now_ms))
+        lacks_epoch || ends_grace || times.has_expired_purges(now_ms)
     }
 
-    /// Ends the grace periods and forgets the purges that have expired. After an upgrade to cluster
-    /// version 7, also begins the first clock epoch.
+    /// Ends the grace periods and forgets the purges that have expired. After a migration from
+    /// cluster version 6, also begins the first clock epoch.
     pub fn update_history(&mut self, now_ms: u64) {
         if !self.is_history_update_due(now_ms) {
             return;
@@ -269,8 +254,8 @@ mod tests {
     use super::*;
     use crate::cluster::Settings;
 
-    fn state(version: u32) -> ClusterState {
-        ClusterState { version, ..ClusterState::empty(Vec::new(), 2, Settings::default()) }
+    fn state() -> ClusterState {
+        ClusterState { version: 7, ..ClusterState::empty(Vec::new(), 2, Settings::default()) }
     }
 
     fn enable(state: &mut ClusterState, prefix: &str) -> Result<bool, String> {
@@ -279,7 +264,7 @@ mod tests {
 
     #[test]
     fn enabling_is_idempotent_and_ids_are_not_reused() {
-        let mut state = state(6);
+        let mut state = state();
         assert!(!String::from_utf8_lossy(&state.to_json()).contains("history"));
         assert_eq!(enable(&mut state, "a/"), Ok(true));
         assert_eq!(enable(&mut state, "a/"), Ok(false));
@@ -295,7 +280,7 @@ mod tests {
 
     #[test]
     fn policy_is_ready_after_the_last_current_shard() {
-        let mut state = state(6);
+        let mut state = state();
         assert_eq!(enable(&mut state, "a/"), Ok(true));
         for shard in [0, 0, 7] {
             state.record_backfill(1, ShardId(shard), 5);
@@ -310,7 +295,7 @@ mod tests {
 
     #[test]
     fn policies_are_disjoint_and_limited() {
-        let mut state = state(6);
+        let mut state = state();
         for number in 0..HISTORY_POLICIES_MAX {
             assert_eq!(enable(&mut state, &format!("{number}/")), Ok(true));
         }
@@ -323,7 +308,7 @@ mod tests {
 
     #[test]
     fn longer_retention_does_not_extend_the_history_backwards() {
-        let mut state = state(6);
+        let mut state = state();
         let short = HistoryLimits { versions: Some(5), keep_seconds: Some(10), grace_seconds: 0 };
         let long = HistoryLimits { versions: None, keep_seconds: Some(1000), grace_seconds: 0 };
         assert_eq!(state.enable_history(&"".into(), short, 0), Ok(true));
@@ -343,15 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn upgrade_begins_the_first_epoch_after_the_versions_of_cluster_version_6() {
-        let mut state = state(6);
+    fn first_epoch_begins_after_the_versions_of_cluster_version_6() {
+        let mut state = state();
         assert_eq!(enable(&mut state, "a/"), Ok(true));
-        let grace = HistoryLimits { grace_seconds: 1, ..HistoryLimits::default() };
-        assert!(state.enable_history(&"a/".into(), grace, 0).is_err());
-        state.update_history(50);
-        assert!(!state.key_history().needs_version_7());
+        // Cluster version 6 had no epochs.
+        state.key_history.times = HistoryCatalog::default().times;
 
-        state.version = 7;
         assert_eq!(enable(&mut state, "b/"), Ok(true));
         state.update_history(90);
         assert_eq!(state.key_history().times.consistent_since_ms(), Some(90));
@@ -360,18 +342,15 @@ mod tests {
     }
 
     #[test]
-    fn old_clusters_and_etcd_mode_have_no_policies() {
-        let mut source = state(6);
+    fn etcd_mode_has_no_policies() {
+        let mut source = state();
         assert_eq!(enable(&mut source, "a/"), Ok(true));
-        let etcd = ClusterState { etcd: Some(EtcdMode::default()), ..state(6) };
+        let mut etcd = ClusterState { etcd: Some(EtcdMode::default()), ..state() };
+        assert!(enable(&mut etcd, "a/").is_err_and(|error| error.contains("--rev")));
+        etcd.adopt_history(source.key_history());
+        assert!(etcd.key_history().is_unused());
 
-        for (mut state, advice) in [(state(5), "cluster upgrade"), (etcd, "--rev")] {
-            assert!(enable(&mut state, "a/").is_err_and(|error| error.contains(advice)));
-            state.adopt_history(source.key_history());
-            assert!(state.key_history().is_unused());
-        }
-
-        let mut recovered = state(6);
+        let mut recovered = state();
         recovered.adopt_history(source.key_history());
         assert_eq!(recovered, source);
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use super::{ClusterState, NodeName, Placement, Topology, TransitionError, Zone, refuse};
-use crate::cluster::{Capability, VersionGate as _};
 
 /// The leader zones of a [`ClusterState`].
 impl ClusterState {
@@ -24,16 +23,10 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails below cluster version 7, or if a zone is repeated or has no member.
+    /// Fails if a zone is repeated or has no member.
     pub fn set_leader_zones(&mut self, zones: Vec<Zone>) -> Result<(), TransitionError> {
         if zones == self.leader_zones {
             return Ok(());
-        }
-        if !self.has_capability(Capability::LeaderZones) {
-            return refuse(format!(
-                "leader zones need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::LeaderZones.since()
-            ));
         }
         self.check_leader_zones(&zones)?;
 
@@ -113,9 +106,7 @@ mod tests {
     fn cluster(zones: &str, replication_factor: u32) -> ClusterState {
         let nodes = zones.chars().zip(1..).map(|(zone, number)| node(number, zone));
         let settings = Settings { replication_factor, ..Settings::default() };
-        let mut state = ClusterState::found(nodes.collect(), SHARDS, settings);
-        state.version = Capability::LeaderZones.since();
-        state
+        ClusterState::found(nodes.collect(), SHARDS, settings)
     }
 
     fn zones(names: &str) -> Vec<Zone> {
@@ -175,8 +166,6 @@ mod tests {
             assert!(error.0.contains(cause), "{error}");
         }
 
-        state.version = 6;
-        assert!(state.set_leader_zones(zones("a")).is_err());
         assert_eq!(state.set_leader_zones(Vec::new()), Ok(()));
     }
 }

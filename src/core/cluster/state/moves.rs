@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterState, ReplicaChange, ReplicaNumber, Replicas, Shard, SplitPreference};
-use crate::cluster::{Capability, NodeName, VersionGate as _};
+use crate::cluster::NodeName;
 use crate::types::ShardId;
 
 /// Maximum number of replicas that a node receives concurrently. A limit of two would make
@@ -54,7 +54,7 @@ impl ClusterState {
 
         // Rebalancing waits for the switch, because it would move data that is about to be erased,
         // and moving a replica that is being copied restarts the copy.
-        let repairs_only = self.is_splitting() && self.has_capability(Capability::Resharding);
+        let repairs_only = self.is_splitting();
         let healthy = self.usable().filter(|node| reached.contains(*node)).cloned().collect();
 
         for id in shards {

@@ -1,7 +1,7 @@
 //! Changes to the catalog of quotas. The leader of each shard follows this catalog.
 
 use super::{ClusterState, TransitionError, refuse};
-use crate::cluster::{Capability, KeyScope, Quota, QuotaCatalog, VersionGate as _};
+use crate::cluster::{KeyScope, Quota, QuotaCatalog};
 
 /// The quotas of a [`ClusterState`].
 impl ClusterState {
@@ -14,20 +14,13 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the cluster version is too old, if two patterns share a tenant, or at a limit.
+    /// Fails if two patterns share a tenant, or at a limit.
     pub fn set_quota(
         &mut self,
         scope: &KeyScope,
         max_bytes: Option<u64>,
         max_keys: Option<u64>,
     ) -> Result<bool, TransitionError> {
-        if !self.has_capability(Capability::Quotas) {
-            return refuse(format!(
-                "quotas need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::Quotas.since()
-            ));
-        }
-
         let mut catalog = self.quotas.clone();
         catalog.generation += 1;
         let id = catalog.find(scope).map_or(catalog.generation, |existing| existing.id);
@@ -64,10 +57,7 @@ impl ClusterState {
     /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
     /// comes from another cluster, as after a recovery.
     pub fn adopt_quotas(&mut self, catalog: &QuotaCatalog) {
-        if catalog.generation > self.quotas.generation
-            && catalog.is_valid()
-            && self.has_capability(Capability::Quotas)
-        {
+        if catalog.generation > self.quotas.generation && catalog.is_valid() {
             self.quotas = catalog.clone();
         }
     }
@@ -78,8 +68,8 @@ mod tests {
     use super::*;
     use crate::cluster::{KeyPattern, QUOTAS_MAX, Settings};
 
-    fn state(version: u32) -> ClusterState {
-        ClusterState { version, ..ClusterState::empty(Vec::new(), 2, Settings::default()) }
+    fn state() -> ClusterState {
+        ClusterState { version: 7, ..ClusterState::empty(Vec::new(), 2, Settings::default()) }
     }
 
     fn scope(text: &str) -> KeyScope {
@@ -93,7 +83,7 @@ mod tests {
 
     #[test]
     fn quota_keeps_its_id_until_it_is_deleted() {
-        let mut state = state(6);
+        let mut state = state();
         assert!(!String::from_utf8_lossy(&state.to_json()).contains("quotas"));
         for (keys, created) in [(1, true), (1, false), (2, false)] {
             assert_eq!(set(&mut state, "t/*/", keys), Ok(created));
@@ -110,9 +100,7 @@ mod tests {
 
     #[test]
     fn scopes_are_limited_and_unambiguous() {
-        assert!(set(&mut state(5), "a", 1).is_err_and(|error| error.contains("cluster upgrade")));
-
-        let mut state = state(6);
+        let mut state = state();
         let mut check = |accepted: Vec<String>, rejected: &str, cause: &str| {
             for text in accepted {
                 assert_eq!(set(&mut state, &text, 1), Ok(true));

@@ -4,7 +4,7 @@
 //! # Generations
 //!
 //! The targets take the group ids of a new generation, which is never reused. The exception is a
-//! split of the initial shard into at most the configured count, which older releases can run too.
+//! split of the initial shard into at most the configured count.
 //! Its targets have generation 0, and are stored in [`ClusterState::shards`] from the start.
 //!
 //! # Fencing
@@ -22,9 +22,7 @@ use super::{
     ClusterState, JoiningNode, NodeName, Settings, Shard, SplitPreference, SplitRequest,
     TransitionError, UnknownFields, refuse,
 };
-use crate::cluster::{
-    Capability, KeyGroups, Placement, ShardGroups, ShardLayout, VersionGate as _, list,
-};
+use crate::cluster::{KeyGroups, OLDEST_VERSION, Placement, ShardGroups, ShardLayout, list};
 use crate::types::GENERATION_STRIDE;
 
 /// The last generation whose group ids are all below the meta group's id.
@@ -61,7 +59,6 @@ pub(super) struct Resharding {
     /// True if the last resharding was cancelled.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) cancelled: bool,
-    /// Empty below cluster version 6.
     #[serde(skip_serializing_if = "SwitchHistory::is_empty")]
     pub(super) switches: SwitchHistory,
     #[serde(flatten)]
@@ -123,7 +120,7 @@ impl ClusterState {
         if groups.generation() > 0 {
             state.resharding.generation = groups.generation();
             state.resharding.last_generation = groups.generation();
-            state.version = state.version.max(Capability::Resharding.since());
+            state.version = state.version.max(OLDEST_VERSION);
             state.update_format();
         }
         assert_eq!(state.current_groups(), groups, "the ids start at a generation's first id");
@@ -197,12 +194,8 @@ impl ClusterState {
             self.create_generation(layout)?;
         }
 
-        if self.has_capability(Capability::Resharding) {
-            self.resharding.next_nodes = Some(self.usable_nodes());
-            self.resharding.cancelled = false;
-        } else {
-            self.split_preferences.clear();
-        }
+        self.resharding.next_nodes = Some(self.usable_nodes());
+        self.resharding.cancelled = false;
         self.update_format();
         Ok(true)
     }
@@ -225,15 +218,11 @@ impl ClusterState {
         }
 
         let number = self.claim_split()?;
-        if self.has_capability(Capability::Resharding) {
-            let coordinator = coordinator.clone();
-            self.resharding.attempt = Some(CopyAttempt { number, coordinator });
-        }
+        self.resharding.attempt = Some(CopyAttempt { number, coordinator: coordinator.clone() });
         Ok(number)
     }
 
-    /// Returns the number and the coordinator of the running resharding's latest attempt. `None`
-    /// below cluster version 5.
+    /// Returns the number and the coordinator of the running resharding's latest attempt.
     pub fn copy_attempt(&self) -> Option<(u64, &NodeName)> {
         self.resharding.attempt.as_ref().map(|attempt| (attempt.number, &attempt.coordinator))
     }
@@ -250,8 +239,8 @@ impl ClusterState {
         Ok(self.switch_number())
     }
 
-    /// Returns the fencing counter. It never decreases, except that a cluster below version 5 drops
-    /// it together with the initial shard.
+    /// Returns the fencing counter. It never decreases, except that cluster versions below 5
+    /// dropped it together with the initial shard.
     pub fn switch_number(&self) -> u64 {
         let stored = self.whole.as_ref().map_or(self.resharding.counter, |whole| whole.attempt);
         stored.max(self.split_fence())
@@ -340,12 +329,12 @@ impl ClusterState {
         groups_of(self.resharding.generation, &self.shards, self.key_groups)
     }
 
-    /// Raises the fencing counter to at least `number`, if this state has a counter.
+    /// Raises the fencing counter to at least `number`.
     pub(super) fn raise_counter(&mut self, number: u64) {
         let number = number.max(self.switch_number());
         if let Some(whole) = &mut self.whole {
             whole.attempt = number;
-        } else if self.has_capability(Capability::Resharding) {
+        } else {
             self.resharding.counter = number;
         }
     }

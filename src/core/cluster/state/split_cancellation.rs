@@ -7,7 +7,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, ReplicaNumber, TransitionError, refuse};
-use crate::cluster::{Capability, VersionGate as _};
 use crate::types::ShardId;
 
 /// The record of a cancelled split.
@@ -26,8 +25,7 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the split is complete, the cluster version is too old, or the cluster is in etcd
-    /// mode.
+    /// Fails if the split is complete, or the cluster is in etcd mode.
     pub fn cancel_split(&mut self, reason: &str) -> Result<bool, TransitionError> {
         self.check_splittable()?;
 
@@ -38,12 +36,6 @@ impl ClusterState {
             return refuse(
                 "the split is complete, so there is nothing to cancel; to change the shard count again, run `kvstore cluster split --shards N`",
             );
-        }
-        if !self.has_capability(Capability::SplitCancellation) {
-            return refuse(format!(
-                "cancelling a split needs cluster version {}; run `kvstore cluster upgrade`",
-                Capability::SplitCancellation.since()
-            ));
         }
 
         let last_replica = if self.resharding.finish().is_some() {
@@ -59,7 +51,7 @@ impl ClusterState {
         self.raise_counter(fence);
         self.split_cancellation =
             Some(SplitCancellation { fence, last_replica, reason: reason.to_owned() });
-        self.resharding.cancelled = self.has_capability(Capability::Resharding);
+        self.resharding.cancelled = true;
         self.update_format();
         Ok(true)
     }

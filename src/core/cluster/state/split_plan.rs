@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, JoiningNode, NodeName, Settings, TransitionError, refuse};
-use crate::cluster::{Capability, KeyGroups, ShardLayout, VersionGate as _, describe_key_groups};
+use crate::cluster::{KeyGroups, OLDEST_VERSION, ShardLayout, describe_key_groups};
 use crate::types::{SHARDS_MAX, ShardId};
 
 /// A node's settings for the split.
@@ -31,9 +31,7 @@ pub struct SplitRequest {
 }
 
 impl ClusterState {
-    /// Returns the state of a new cluster that is split into `layout` from the start. A custom
-    /// layout fixes the cluster version, so that an initial member with an older release is
-    /// rejected.
+    /// Returns the state of a new cluster that is split into `layout` from the start.
     pub fn found_split(
         founders: Vec<JoiningNode>,
         configured_shards: u32,
@@ -42,6 +40,9 @@ impl ClusterState {
     ) -> Self {
         let mut state = Self::found(founders, layout.shards, settings);
         state.record_layout(configured_shards, layout);
+        if state.custom_layout().is_some() {
+            state.version = state.version.max(OLDEST_VERSION);
+        }
         state.update_format();
         state
     }
@@ -84,9 +85,7 @@ impl ClusterState {
 
     /// True if [`Self::publish_split_preference`] would change the state.
     pub fn lacks_split_preference(&self, node: &NodeName, preference: SplitPreference) -> bool {
-        let may_reshard = self.has_capability(Capability::Resharding) && !self.is_etcd_mode();
-        (self.awaits_split() || may_reshard)
-            && self.has_capability(Capability::ShardLayouts)
+        !self.is_etcd_mode()
             && self.members.contains_key(node)
             && self.split_preferences.get(node).copied().unwrap_or_default() != preference
     }
@@ -146,8 +145,8 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the request contradicts the settings or a running split, needs a newer cluster
-    /// version, or a node that may hold shards is not in `reached`. Always fails in etcd mode.
+    /// Fails if the request contradicts the settings or a running split, or a node that may hold
+    /// shards is not in `reached`. Always fails in etcd mode.
     pub fn split_on_request(
         &mut self,
         request: SplitRequest,
@@ -171,8 +170,7 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the request contradicts the settings or a running resharding, or needs a newer
-    /// cluster version.
+    /// Fails if the request contradicts the settings or a running resharding.
     pub fn choose_layout(
         &self,
         request: SplitRequest,
@@ -242,19 +240,6 @@ impl ClusterState {
             ));
         }
 
-        let needed = if !self.fits_generation_0(layout) {
-            Capability::Resharding
-        } else if layout == ShardLayout::ungrouped(self.unsplit_id().0) {
-            return Ok(());
-        } else {
-            Capability::ShardLayouts
-        };
-        if !self.has_capability(needed) {
-            return refuse(format!(
-                "changing from {current} to {layout} needs cluster version {}; run `kvstore cluster upgrade`, which also lists nodes with an older release",
-                needed.since()
-            ));
-        }
         Ok(())
     }
 
@@ -262,9 +247,6 @@ impl ClusterState {
     pub(super) fn record_layout(&mut self, configured: u32, layout: ShardLayout) {
         self.key_groups = layout.key_groups;
         self.configured_shards = (configured != layout.shards).then_some(configured);
-        if layout != ShardLayout::ungrouped(configured) {
-            self.version = self.version.max(Capability::ShardLayouts.since());
-        }
     }
 }
 

@@ -7,7 +7,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, TransitionError, refuse};
-use crate::cluster::{Capability, VersionGate as _};
 
 /// The operator's latest postponement. The default means that there never was one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,20 +28,11 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if the split has begun, the cluster version is too old, or the cluster is in etcd mode.
+    /// Fails if the split has begun, or the cluster is in etcd mode.
     pub fn postpone_split(&mut self, seconds: u32) -> Result<(), TransitionError> {
         self.check_splittable()?;
         if self.is_splitting() {
             return refuse("the split has begun; to stop it, run `kvstore cluster split --cancel`");
-        }
-        if self.whole.is_none() && !self.has_capability(Capability::Resharding) {
-            return refuse("the cluster is already split, so there is no split to postpone");
-        }
-        if !self.has_capability(Capability::SplitPostponement) {
-            return refuse(format!(
-                "postponing a split needs cluster version {}; run `kvstore cluster upgrade`, or restart a node with kvstore.hash-ring.split: manual",
-                Capability::SplitPostponement.since()
-            ));
         }
 
         self.replace_split_postponement(seconds);
@@ -79,14 +69,14 @@ mod tests {
     use super::*;
     use crate::cluster::{SplitPreference, SplitRequest};
 
-    fn unsplit(version: u32) -> ClusterState {
+    fn unsplit() -> ClusterState {
         let founders = ["n1", "n2", "n3", "n4"].map(newcomer).into();
-        ClusterState { version, ..ClusterState::found_whole(founders, 4, Settings::default()) }
+        ClusterState::found_whole(founders, 4, Settings::default())
     }
 
     #[test]
     fn expiry_of_a_replaced_postponement_is_ignored() {
-        let mut state = unsplit(4);
+        let mut state = unsplit();
         state.postpone_split(60).expect("allowed");
         let first = state.split_postponement();
         state.postpone_split(0).expect("allowed");
@@ -98,10 +88,8 @@ mod tests {
     }
 
     #[test]
-    fn postponement_needs_version_4_and_yields_to_an_explicit_split() {
-        assert!(unsplit(3).postpone_split(60).is_err_and(|it| it.0.contains("cluster upgrade")));
-
-        let mut state = unsplit(4);
+    fn postponement_yields_to_an_explicit_split() {
+        let mut state = unsplit();
         let all = state.members.keys().cloned().collect();
         state.postpone_split(60).expect("allowed");
         let split =

@@ -1,7 +1,7 @@
 //! Switch records, which link the change logs of a resharding's sources to those of its targets.
 //!
 //! A record outlives the sources' **retired logs**, because a reader that is already at their ends
-//! needs only the positions. The records need cluster version 6, which keeps older releases out, so
+//! needs only the positions. Every release that can open the cluster knows the records, so
 //! they have no state format of their own.
 
 use std::collections::BTreeSet;

@@ -3,6 +3,7 @@
 //! | event | cluster version |
 //! |---|---|
 //! | the cluster bootstraps | the newest that all initial members support, once each has reported its release |
+//! | a quorum of the meta group starts this release with a version below 7 | 7 (`node/migration`) |
 //! | a node that does not support the version tries to join | unchanged, and the join is rejected |
 //! | all nodes support a newer version, and have been up for an hour | the newer version (`node/controller/reconcile`) |
 //!
@@ -12,7 +13,7 @@
 //! ([`Settings::upgrade_by_hand`](super::Settings)).
 
 use super::{ClusterState, JoiningNode, TransitionError, refuse};
-use crate::cluster::features::{Capability, VersionGate};
+use crate::cluster::features::{OLDEST_VERSION, Release, VersionGate};
 use crate::cluster::list;
 
 /// The version of a new cluster until all initial members have reported their releases.
@@ -23,9 +24,6 @@ pub(super) const fn first() -> u32 {
     1
 }
 
-/// The first version at which a new cluster records its initial version.
-const RECORDED_SINCE: u32 = 6;
-
 impl VersionGate for ClusterState {
     fn active_version(&self) -> Option<u32> {
         self.has_version().then_some(self.version)
@@ -33,22 +31,38 @@ impl VersionGate for ClusterState {
 }
 
 impl ClusterState {
-    /// True once the initial members have reported their releases, which decides the version.
+    /// True if the cluster has a version at which this release serves. False until the initial
+    /// members have reported their releases, and until an older cluster is migrated.
     pub fn has_version(&self) -> bool {
-        self.version != UNDECIDED
+        self.version >= OLDEST_VERSION
     }
 
-    /// Returns the newest version that all nodes support. Version 5 waits for a running split,
-    /// because it changes how a split is coordinated.
-    pub fn next_version(&self) -> u32 {
-        let supported = self.supported_version();
-        if self.is_splitting() && !self.has_capability(Capability::Resharding) {
-            return supported.min(Capability::Resharding.since() - 1);
+    /// Raises the state of an older cluster to the oldest version at which this release serves.
+    /// Idempotent. Unlike [`Self::upgrade`], it waits neither for an operator nor for members that
+    /// are down, because no node of this release serves until then.
+    ///
+    /// A running split needs no conversion. The nodes have stopped its coordinator, so the next
+    /// coordinator fences off its attempt, as after any restart.
+    pub fn migrate(&mut self) {
+        if self.has_version() {
+            return;
         }
-        supported
+
+        self.version = OLDEST_VERSION;
+        for member in self.members.values_mut() {
+            member.program.get_or_insert_with(Release::unknown);
+        }
     }
 
-    fn supported_version(&self) -> u32 {
+    /// True if a member last ran a release that does not support the cluster version, because it
+    /// has been down since the migration.
+    pub fn has_outdated_members(&self) -> bool {
+        let mut releases = self.members.values().filter_map(|member| member.program.as_ref());
+        releases.any(|release| release.newest < self.version)
+    }
+
+    /// Returns the newest version that all nodes support.
+    pub fn next_version(&self) -> u32 {
         let programs = self.members.values().map(|node| node.program.clone().unwrap_or_default());
         let newest = programs.map(|program| program.newest).min();
         newest.unwrap_or(self.version).max(self.version)
@@ -58,20 +72,14 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if some nodes support a newer version, but outdated nodes or a running split prevent
-    /// any upgrade.
+    /// Fails if some nodes support a newer version, but outdated nodes prevent any upgrade.
     pub fn upgrade(&mut self) -> Result<u32, TransitionError> {
         let next = self.next_version();
-        if next == self.version && next < self.supported_version() {
-            return refuse(format!(
-                "the cluster stays at version {next} while it is being split; retry when the split is complete, or run `kvstore cluster split --cancel`"
-            ));
-        }
 
         let newest =
             |node: &super::NodeRecord| node.program.as_ref().map_or(first(), |it| it.newest);
         if next == self.version && self.members.values().any(|node| newest(node) > next) {
-            let old = self.members.iter().filter(|(_, node)| newest(node) == next);
+            let old = self.members.iter().filter(|(_, node)| newest(node) <= next);
             return refuse(format!(
                 "the cluster stays at version {next}, the newest that {} can run; upgrade the outdated nodes first",
                 list(old.map(|(name, _)| name))
@@ -82,8 +90,8 @@ impl ClusterState {
     }
 
     /// True if the cluster is new and still waits for an initial member to report its release. A
-    /// cluster that bootstraps with a custom layout or in etcd mode has the minimum version that
-    /// this needs until then.
+    /// cluster that bootstraps with a custom layout or in etcd mode has the oldest version until
+    /// then.
     pub(super) fn awaits_releases(&self) -> bool {
         let has_minimum = self.custom_layout().is_some() || self.is_etcd_mode();
         self.version == UNDECIDED || (has_minimum && !self.knows_all_releases())
@@ -96,15 +104,15 @@ impl ClusterState {
     /// Decides a new cluster's version once all initial members have reported their releases.
     pub(super) fn decide_version(&mut self) {
         if self.knows_all_releases() {
-            self.version = self.supported_version();
-            self.initial_version = Some(self.version).filter(|version| *version >= RECORDED_SINCE);
+            self.version = self.next_version();
+            self.initial_version = Some(self.version);
         }
     }
 
     /// Rejects a node whose release does not support the cluster version.
     pub(super) fn check_release(&self, newcomer: &JoiningNode) -> Result<(), TransitionError> {
         let program = newcomer.program.clone().unwrap_or_default();
-        let version = self.version.max(first());
+        let version = self.version.max(OLDEST_VERSION);
         if program.speaks(version) {
             return Ok(());
         }
@@ -120,8 +128,8 @@ mod tests {
     use super::super::tests::newcomer;
     use super::super::{Settings, Weight};
     use super::*;
+    use crate::cluster::Capability;
     use crate::cluster::features::NEWEST;
-    use crate::cluster::{Capability, Release};
 
     fn speaking(name: &str, newest: u32) -> JoiningNode {
         let program = Release { release: "0.9.0".to_owned(), oldest: 1, newest };
@@ -134,49 +142,70 @@ mod tests {
 
     #[test]
     fn new_cluster_gets_the_version_that_all_initial_members_support() {
-        assert_eq!(founded(&[speaking("n1", 3)]).version, 3);
+        assert_eq!(founded(&[speaking("n1", 9)]).version, 9);
         let silent = |name| JoiningNode { program: None, ..newcomer(name) };
-        let mut state = founded(&[speaking("n1", 3), silent("n2")]);
+        let mut state = founded(&[speaking("n1", 9), silent("n2")]);
         assert_eq!(state.version, UNDECIDED);
-        assert!(!state.has_capability(Capability::Transactions));
-        state.admit(speaking("n2", 2)).expect("it is a founder");
-        assert_eq!(state.version, 2);
-        assert!(state.has_capability(Capability::Transactions));
+        assert!(!state.has_capability(Capability::StrictKeepTtl) && !state.has_outdated_members());
+        state.admit(speaking("n2", 6)).expect_err("the release is too old");
+        state.admit(speaking("n2", 8)).expect("it is a founder");
+        assert_eq!(state.version, 8);
+        assert!(state.has_capability(Capability::StrictKeepTtl));
     }
 
     #[test]
     fn upgrade_keeps_the_initial_version() {
-        assert_eq!(founded(&[speaking("n1", 6)]).initial_version, Some(6));
+        let mut state = founded(&[speaking("n1", 7)]);
+        state.admit(speaking("n1", 8)).expect("it supports both");
+        assert_eq!(state.upgrade(), Ok(8));
+        state.admit(speaking("n2", 8)).expect("it supports the version");
+        assert_eq!(state.initial_version, Some(7));
+    }
 
-        let mut state = founded(&[speaking("n1", 5)]);
-        state.admit(speaking("n1", 6)).expect("it supports both");
-        assert_eq!(state.upgrade(), Ok(6));
-        state.admit(speaking("n2", 6)).expect("it supports the version");
-        assert_eq!(state.initial_version, None);
+    #[test]
+    fn migration_waits_for_no_member_and_no_operator() {
+        let mut state = founded(&["n1", "n2", "n3"].map(|name| speaking(name, 4)));
+        state.settings.upgrade_by_hand = true;
+        state.admit(speaking("n1", 8)).expect("a node can register before the migration");
+        assert_eq!(state.active_version(), None);
+
+        state.migrate();
+        assert_eq!(state.active_version(), Some(7));
+        state.admit(speaking("n3", 4)).expect_err("the release is too old");
+        for name in ["n2", "n3"] {
+            assert!(state.has_outdated_members());
+            assert!(state.upgrade().is_err_and(|why| why.0.contains(name)));
+            state.admit(speaking(name, 8)).expect("it supports the version");
+        }
+
+        assert!(!state.has_outdated_members());
+        assert_eq!((state.version, state.upgrade()), (7, Ok(8)));
+        state.migrate();
+        assert_eq!(state.version, 8);
     }
 
     #[test]
     fn upgrade_waits_for_the_last_outdated_node() {
-        let mut state = founded(&["n1", "n2", "n3"].map(|name| speaking(name, 1)));
-        assert_eq!(state.upgrade(), Ok(1), "there is nothing to do");
+        let mut state = founded(&["n1", "n2", "n3"].map(|name| speaking(name, 7)));
+        assert_eq!(state.upgrade(), Ok(7), "there is nothing to do");
         for name in ["n1", "n2"] {
-            state.admit(speaking(name, 2)).expect("it supports both");
+            state.admit(speaking(name, 8)).expect("it supports both");
             let Err(TransitionError(why)) = state.upgrade() else {
                 panic!("n3 runs an old release")
             };
-            assert!(why.contains("version 1, the newest that") && why.contains("n3"), "{why}");
+            assert!(why.contains("version 7, the newest that") && why.contains("n3"), "{why}");
         }
         // An operator rolls a node back to its old release, and upgrades it again.
-        state.admit(speaking("n1", 1)).expect("the cluster has version 1 still");
-        state.admit(speaking("n1", 2)).expect("it supports both");
-        state.admit(speaking("n3", 2)).expect("it supports both");
-        assert_eq!((state.version, state.next_version()), (1, 2));
-        assert_eq!(state.upgrade(), Ok(2));
+        state.admit(speaking("n1", 7)).expect("the cluster has version 7 still");
+        state.admit(speaking("n1", 8)).expect("it supports both");
+        state.admit(speaking("n3", 8)).expect("it supports both");
+        assert_eq!((state.version, state.next_version()), (7, 8));
+        assert_eq!(state.upgrade(), Ok(8));
         for late in ["n3", "n4"] {
-            let Err(TransitionError(why)) = state.admit(speaking(late, 1)) else {
+            let Err(TransitionError(why)) = state.admit(speaking(late, 7)) else {
                 panic!("it is old")
             };
-            assert!(why.starts_with("the cluster has version 2, but node"), "{why}");
+            assert!(why.starts_with("the cluster has version 8, but node"), "{why}");
         }
         assert_eq!(state.members.len(), 3);
     }
@@ -188,8 +217,11 @@ mod tests {
             serde_json::from_slice(&state.to_json()).expect("it is JSON");
         json.as_object_mut().expect("an object").remove("version");
         json["members"]["n1"].as_object_mut().expect("an object").remove("program");
-        let old = ClusterState::from_json(json.to_string().as_bytes()).expect("a state");
+        let mut old = ClusterState::from_json(json.to_string().as_bytes()).expect("a state");
         assert_eq!((old.version, old.next_version()), (1, 1));
+
+        old.migrate();
+        assert!(old.has_version() && old.has_outdated_members());
     }
 
     #[test]
@@ -216,6 +248,6 @@ mod tests {
     #[test]
     fn configured_version_is_capped_at_the_newest_supported() {
         let newest = |asked| Release::this(asked).newest;
-        assert_eq!([newest(None), newest(Some(1)), newest(Some(99))], [NEWEST, 1, NEWEST]);
+        assert_eq!([newest(None), newest(Some(7)), newest(Some(99))], [NEWEST, 7, NEWEST]);
     }
 }

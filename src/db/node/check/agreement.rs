@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kvstore_core::cluster::NodeName;
 use kvstore_core::types::ShardId;
 use tokio::time::{Instant, sleep};
 
@@ -16,22 +15,17 @@ const BACKOFF_TIMEOUTS_MAX: u32 = 30;
 /// A long check is followed by an equally long pause, up to this limit, because it reads all data.
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
-/// Succeeds if no hashes of `group` differ, and a majority of the voters that includes the `required`
-/// node has a hash. A fault leads to a full check, which raises the alarm and starts the repair. An
-/// error names the obstacle and the remedy.
-pub(in crate::node) async fn check_agreement(
-    node: &Node,
-    group: GroupId,
-    required: Option<&NodeName>,
-) -> Result<(), String> {
+/// Succeeds if no hashes of `group` differ, and a majority of the voters has a hash. A fault
+/// leads to a full check, which raises the alarm and starts the repair. An error names the obstacle
+/// and the remedy.
+async fn check_agreement(node: &Node, group: GroupId) -> Result<(), String> {
     let mut report = Box::pin(node.compare_voters(group)).await;
     if matches!(report.verdict, Verdict::Diverged | Verdict::NoMajority | Verdict::Corrupt) {
         report = Box::pin(node.check_group(group)).await;
     }
 
-    let hashed = || report.replicas.iter().filter(|replica| replica.digest.is_some());
-    let has_quorum = 2 * hashed().count() > report.replicas.len()
-        && required.is_none_or(|name| hashed().any(|replica| replica.node == *name));
+    let hashed = report.replicas.iter().filter(|replica| replica.digest.is_some());
+    let has_quorum = 2 * hashed.count() > report.replicas.len();
 
     let (problem, remedy) = match report.verdict {
         Verdict::Diverged => ("differ", "the diverged replica is replaced automatically"),
@@ -62,7 +56,7 @@ pub(in crate::node) async fn until_agreement(
     let mut backoff = election_timeout;
     loop {
         let started = Instant::now();
-        let Err(obstacle) = check_agreement(node, group, None).await else { return };
+        let Err(obstacle) = check_agreement(node, group).await else { return };
         on_obstacle(obstacle);
 
         sleep(started.elapsed().min(PAUSE_MAX).max(backoff)).await;

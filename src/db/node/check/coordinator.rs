@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kvstore_core::cluster::{Capability, CheckOutcome, ClusterState, VersionGate as _};
+use kvstore_core::cluster::{CheckOutcome, ClusterState};
 use kvstore_core::command::{Change, Command};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
@@ -87,7 +87,6 @@ impl Node {
     /// Returns a shard's voters, or all replicas of the meta group. A shard's learners are left out
     /// because they exist only while they catch up.
     fn replicas_in(&self, state: &ClusterState, group: GroupId) -> Result<Vec<ReplicaReport>> {
-        require_capability(state)?;
         let missing = || Error::new(Reason::FailedPrecondition, format!("{group} does not exist"));
 
         let mut replicas = Vec::new();
@@ -312,18 +311,6 @@ impl Node {
         log(&report);
         report
     }
-}
-
-/// Fails unless every node can decode the check's command and messages.
-pub(super) fn require_capability(state: &ClusterState) -> Result<()> {
-    if state.has_capability(Capability::ConsistencyChecks) {
-        return Ok(());
-    }
-    let message = format!(
-        "consistency checks need cluster version {}; run `kvstore cluster upgrade`",
-        Capability::ConsistencyChecks.since()
-    );
-    Err(Error::new(Reason::FailedPrecondition, message))
 }
 
 fn into_result(outcome: Outcome) -> Result<CheckResult, String> {

@@ -1,5 +1,5 @@
 //! The peer RPC of consistency checks. A request or response is the byte [`KIND`] followed by a
-//! protobuf message, and travels in a `Request::Ask`. Nodes send it only from cluster version 3 on.
+//! protobuf message, and travels in a `Request::Ask`.
 
 use bytes::Bytes;
 use kvstore_core::cluster::NodeName;

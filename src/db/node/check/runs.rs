@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::cluster::NodeName;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use kvstore_net::proto::admin::GetCheckResponse;
@@ -18,7 +18,6 @@ use kvstore_net::proto::raft::check_response::Outcome;
 use prost::Message as _;
 use tokio::time::sleep;
 
-use super::coordinator::require_capability;
 use super::{GroupReport, Verdict, new_id};
 use crate::node::Node;
 use crate::raft::types::GroupId;
@@ -49,7 +48,6 @@ impl Node {
         let state = self.meta.state().ok_or_else(|| {
             Error::new(Reason::NotServing, "this node has not loaded the cluster's state yet")
         })?;
-        require_capability(&state)?;
         let mut groups = state.serving().map(|(id, _)| GroupId(id.0));
         let Some(shard) = shard else {
             return Ok(std::iter::once(GroupId::META).chain(groups).collect());
@@ -121,7 +119,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION for an unknown shard, below cluster version 3, or while a different
+    /// FAILED_PRECONDITION for an unknown shard, or while a different
     /// check is running on this node. NOT_SERVING if this node has no cluster state yet.
     pub fn start_check(self: &Arc<Self>, shard: Option<ShardId>) -> Result<u64> {
         let groups = self.groups_to_check(shard)?;
@@ -192,7 +190,6 @@ impl Node {
             sleep(SCHEDULE_PAUSE).await;
             let now_ms = self.settings.clock.now().as_millis();
             let is_due = self.meta.is_led_here()
-                && self.has_capability(Capability::ConsistencyChecks)
                 && self.meta.state().is_some_and(|it| it.due_check(now_ms, interval_ms).is_some());
             if !is_due {
                 continue;

@@ -67,7 +67,7 @@ impl AutomaticSplit {
     ) -> Option<DueSplit> {
         let policy = node.split_policy();
         let mut ready = healthy.clone();
-        if let Some(adaptive) = policy.adaptive_in(state) {
+        if let Some(adaptive) = policy.adaptive {
             self.monitor.update(node, state, reached, adaptive).await;
             // Without a node's report, the proposal might ignore the node's settings.
             ready.retain(|node| self.monitor.has_report_of(node));
@@ -239,7 +239,6 @@ mod tests {
     async fn removing_a_postponement_restarts_the_grace_period_but_its_expiry_does_not() {
         let (proposal, mut state, all) = four_nodes(SplitCause::NodeCount);
         let mut timer = SplitTimer::default();
-        state.version = 4;
         state.postpone_split(7_200).expect("allowed");
         assert_eq!(timer.countdown(&proposal, &state, &all, None), Countdown::Running(GRACE));
         advance(GRACE).await;

@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kvstore_core::cluster::{
-    Capability, ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard, VersionGate as _,
-};
+use kvstore_core::cluster::{ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard};
 use parking_lot::Mutex;
 use tokio_util::sync::DropGuard;
 
@@ -106,7 +104,6 @@ fn needs_check(node: &Node, leader: &Replica, state: &ClusterState, shard: &Shar
         && removed != leader.id()
         && leader.voters().contains(&removed)
         && shard.voters.len() > 1
-        && state.has_capability(Capability::ConsistencyChecks)
         && !injected_bugs::is(Bug::UncheckedMove)
         && !injected_bugs::is(Bug::RemovalWithoutQuorum)
 }

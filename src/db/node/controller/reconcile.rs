@@ -269,7 +269,7 @@ async fn give_up(
 
 #[cfg(test)]
 mod tests {
-    use kvstore_core::cluster::{Capability, Settings};
+    use kvstore_core::cluster::Settings;
 
     use super::*;
     use crate::node::testing::newcomer;
@@ -279,7 +279,6 @@ mod tests {
         let names: [NodeName; 3] = ["n1", "n2", "n3"].map(Into::into);
         let founders = names.iter().map(newcomer).collect();
         let mut state = ClusterState::found(founders, 1, Settings::default());
-        state.version = Capability::Cordons.since();
         let reached = names[1..].iter().cloned().collect();
         let timeout = Duration::from_mins(30);
         let mut detector = FailureDetector::default();

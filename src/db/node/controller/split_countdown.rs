@@ -6,9 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvstore_core::cluster::{
-    Capability, ClusterState, ShardLayout, SplitPostponement, VersionGate as _,
-};
+use kvstore_core::cluster::{ClusterState, ShardLayout, SplitPostponement};
 use kvstore_core::error::Result;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -130,7 +128,7 @@ impl Node {
         Some(Countdown::Running(remaining.max(Duration::from_secs(postponement.seconds.into()))))
     }
 
-    async fn countdown_of_leader(&self, state: &ClusterState) -> Countdown {
+    async fn countdown_of_leader(&self) -> Countdown {
         let leader = self.meta.route().local_replica().and_then(|replica| replica.status().leader);
         let Some(leader) = leader else {
             return Countdown::Waiting("the meta group has no leader".to_owned());
@@ -138,14 +136,9 @@ impl Node {
 
         let countdown = if leader == *self.name() {
             self.own_countdown()
-        } else if state.has_capability(Capability::SplitPostponement) {
+        } else {
             let limit = self.settings.election_timeout + self.round_trip_allowance(&leader);
             RPC.call(self, &leader, &(), limit).await.ok().flatten()
-        } else {
-            return Countdown::Waiting(format!(
-                "the countdown may be running, but below cluster version {} only node {leader} knows it",
-                Capability::SplitPostponement.since()
-            ));
         };
         countdown.unwrap_or_else(|| {
             Countdown::Waiting(format!(
@@ -161,7 +154,7 @@ impl Node {
 
         let layout = proposal.layout(&state, self.split_policy().preference);
         let countdown = match &layout {
-            Ok(_) => self.countdown_of_leader(&state).await,
+            Ok(_) => self.countdown_of_leader().await,
             Err(why) => Countdown::Waiting(why.to_string()),
         };
         let is_postponed = state.split_postponement().seconds > 0;

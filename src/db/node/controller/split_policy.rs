@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_core::cluster::{
-    Capability, ClusterState, SplitPreference, VersionGate as _, describe_key_groups,
-};
+use kvstore_core::cluster::{ClusterState, SplitPreference, describe_key_groups};
 
 use super::shard_count::{AdaptivePolicy, SplitProposal};
 use crate::node::Node;
@@ -19,7 +17,7 @@ pub struct SplitPolicy {
     pub grace_period: Duration,
     /// True if the configuration lists more initial members than replicas.
     pub starts_large: bool,
-    /// If set, size and load decide from cluster version 5.
+    /// If set, size and load decide.
     pub adaptive: Option<AdaptivePolicy>,
 }
 
@@ -34,15 +32,9 @@ impl SplitPolicy {
         self.starts_large && state.revision == 0 && state.awaits_split()
     }
 
-    /// Returns the adaptive policy, unless the cluster version is known to be too old for it.
-    pub(super) fn adaptive_in(self, state: &ClusterState) -> Option<AdaptivePolicy> {
-        self.adaptive
-            .filter(|_| !state.has_version() || state.has_capability(Capability::Resharding))
-    }
-
     /// Returns the first split, if these settings call for it whatever the size and the load.
     pub(super) fn proposal_for_node_count(self, state: &ClusterState) -> Option<SplitProposal> {
-        let shards = match self.adaptive_in(state) {
+        let shards = match self.adaptive {
             _ if !state.has_outgrown_one_shard() => return None,
             Some(it) if !it.has_explicit_trigger && !self.splits_immediately(state) => return None,
             Some(it) if !it.has_explicit_count => state.usable_nodes(),
@@ -154,20 +146,19 @@ mod tests {
     }
 
     #[test]
-    fn fourth_node_announces_a_split_only_below_version_5() {
-        let (mut state, _) = four_nodes();
-        let policy = SplitPolicy {
-            grace_period: Duration::from_mins(30),
-            adaptive: Some(AdaptivePolicy::default()),
-            ..SplitPolicy::default()
+    fn fourth_node_announces_a_split_only_if_size_and_load_do_not_decide() {
+        let (state, _) = four_nodes();
+        let announced = |adaptive| {
+            let policy = SplitPolicy {
+                grace_period: Duration::from_mins(30),
+                adaptive,
+                ..SplitPolicy::default()
+            };
+            notice(policy.preference, &state, policy.proposal_for_node_count(&state))
         };
-        let announced =
-            |state: &_| notice(policy.preference, state, policy.proposal_for_node_count(state));
 
-        state.version = 4;
-        assert!(announced(&state).is_some_and(|it| it.contains("will split into 16 shards")));
-        state.version = 5;
-        assert_eq!(announced(&state), None);
+        assert!(announced(None).is_some_and(|it| it.contains("will split into 16 shards")));
+        assert_eq!(announced(Some(AdaptivePolicy::default())), None);
     }
 
     #[test]

@@ -14,8 +14,7 @@
 //! | membership changes, splits and indexes | `state_changes` |
 //! | elections | `elections` |
 //!
-//! Recording is best effort: a node that crashes loses its queue, and below cluster version 4
-//! events never leave the queue.
+//! Recording is best effort: a node that crashes loses its queue.
 
 mod elections;
 mod pages;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::command::{Command, Outcome};
 use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -68,8 +67,7 @@ impl Node {
 
     /// False while the disk is full, because the meta group would write into the disk's reserve.
     fn may_write_events(&self) -> bool {
-        self.has_capability(Capability::Events)
-            && self.settings.room.last_pressure() != DiskPressure::Full
+        self.meta.state().is_some() && self.settings.room.last_pressure() != DiskPressure::Full
     }
 
     /// Returns true once the local replica of the meta group has applied all committed writes.
@@ -131,12 +129,6 @@ impl Node {
             warnings.push(format!(
                 "node {} cannot reach a quorum of the meta group, so recent events of other nodes may be missing",
                 self.name()
-            ));
-        }
-        if !self.has_capability(Capability::Events) {
-            warnings.push(format!(
-                "below cluster version {}, a node lists only its own events since it started; run `kvstore cluster upgrade`",
-                Capability::Events.since()
             ));
         }
 

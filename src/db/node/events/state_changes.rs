@@ -22,7 +22,7 @@ pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterStat
     events.extend(index_events(after.indexes(), before.indexes(), "created"));
     events.extend(policy_events(before.key_history(), after.key_history()));
     events.extend(quota_events(before.quotas(), after.quotas()));
-    if before.has_version() && after.version > before.version {
+    if before.version > 0 && after.version > before.version {
         let text = format!("the cluster was upgraded to version {}", after.version);
         events.push(Event::new(EventKind::Membership, &text).with("change", "upgraded"));
     }
@@ -135,7 +135,7 @@ fn quota_events(before: &QuotaCatalog, after: &QuotaCatalog) -> Vec<Event> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use kvstore_core::cluster::{Capability, Settings, SplitPreference};
+    use kvstore_core::cluster::{Settings, SplitPreference};
 
     use super::*;
     use crate::node::testing::newcomer;
@@ -145,7 +145,6 @@ mod tests {
         let names: BTreeSet<_> = ["n1", "n2", "n3", "n4"].map(NodeName::from).into();
         let founders = names.iter().map(newcomer).collect();
         let mut state = ClusterState::found_whole(founders, 4, Settings::default());
-        state.version = Capability::Events.since();
         let mut check = |transition: &dyn Fn(&mut ClusterState) -> bool, expected: &[&str]| {
             let before = state.clone();
             assert!(transition(&mut state), "{expected:?}");

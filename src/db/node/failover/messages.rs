@@ -1,4 +1,4 @@
-//! The peer messages of fast failover, which need cluster version 5.
+//! The peer messages of fast failover.
 
 use std::time::Duration;
 

@@ -24,7 +24,6 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -55,6 +54,9 @@ const APPLY_BACKLOG_MAX: u64 = 256;
 pub(super) struct Failover {
     started: Instant,
     waives_leases: AtomicBool,
+    /// True if only Raft's timers replace a leader.
+    #[cfg(any(test, feature = "simulation"))]
+    is_disabled: AtomicBool,
     suspicions: Mutex<Suspicions>,
     silences: Mutex<Silences>,
 }
@@ -64,6 +66,8 @@ impl Failover {
         Self {
             started: Instant::now(),
             waives_leases: AtomicBool::new(false),
+            #[cfg(any(test, feature = "simulation"))]
+            is_disabled: AtomicBool::new(false),
             suspicions: Mutex::default(),
             silences: Mutex::default(),
         }
@@ -83,6 +87,12 @@ impl Failover {
 }
 
 impl Node {
+    /// Leaves elections to Raft's timers, so that a test can check this fallback.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn disable_early_elections(&self) {
+        self.failover.is_disabled.store(true, Ordering::Release);
+    }
+
     /// Replaces the leaders on each peer that appears to have crashed.
     pub(super) async fn react_to_crash_hints(self: Arc<Self>) {
         let hints = self.settings.transport.crash_hints();
@@ -120,7 +130,8 @@ impl Node {
         absent: &BTreeSet<NodeName>,
         is_suspected: impl Fn() -> bool,
     ) {
-        if !self.has_capability(Capability::FastFailover) {
+        #[cfg(any(test, feature = "simulation"))]
+        if self.failover.is_disabled.load(Ordering::Acquire) {
             return;
         }
 

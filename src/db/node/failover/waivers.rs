@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
+use kvstore_core::cluster::ClusterState;
 
 use super::messages::{GroupTerm, WAIVE, WaiverResponse};
 use crate::node::Node;
@@ -17,9 +17,7 @@ impl Node {
     /// Requests a waiver from each leader once per term, unless this node allows lease reads. The
     /// same request, possibly without terms, fetches the uptime of a peer that has returned.
     pub(in crate::node) async fn collect_lease_waivers(self: Arc<Self>) {
-        let can_fail_over = |state: &Arc<ClusterState>| {
-            state.members.len() > 1 && state.has_capability(Capability::FastFailover)
-        };
+        let can_fail_over = |state: &Arc<ClusterState>| state.members.len() > 1;
         loop {
             let version = self.meta.version();
             let Some(state) = self.meta.state().filter(can_fail_over) else {

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
+use kvstore_core::cluster::ClusterState;
 use tokio::time::Instant;
 
 pub(super) use self::connectivity::LinkMonitor;
@@ -84,15 +84,12 @@ impl Node {
 
     fn monitored_cluster(&self) -> Option<Arc<ClusterState>> {
         let state = self.meta.state()?;
-        let is_monitored = state.members.len() > 1
-            && state.has_capability(Capability::NodeHealth)
-            && !injected_bugs::is(Bug::UnmonitoredHealth);
+        let is_monitored = state.members.len() > 1 && !injected_bugs::is(Bug::UnmonitoredHealth);
         is_monitored.then_some(state)
     }
 
     fn compares_links(&self) -> bool {
-        self.monitored_cluster().is_some_and(|state| state.has_capability(Capability::LinkHealth))
-            && !injected_bugs::is(Bug::UncomparedLinks)
+        self.monitored_cluster().is_some() && !injected_bugs::is(Bug::UncomparedLinks)
     }
 
     fn assess_health(
@@ -160,7 +157,7 @@ impl Node {
     }
 
     /// Returns the latest health report of a member, which may be this node. There is none for a
-    /// node that is down or standalone, or below cluster version 4.
+    /// node that is down or standalone.
     pub fn health_of(&self, node: &NodeName) -> Option<NodeHealth> {
         if node == self.name() { self.health.own() } else { self.health.peer(node) }
     }
@@ -175,8 +172,7 @@ impl Node {
         self.degradation().filter(|_| self.health.own().is_some_and(|own| own.is_withdrawn))
     }
 
-    /// Returns this node's view of its link to each other member. Empty below cluster version 4, and
-    /// links are only up or down below version 5.
+    /// Returns this node's view of its link to each other member.
     pub fn links(&self) -> BTreeMap<NodeName, LinkHealth> {
         self.links.lock().links()
     }

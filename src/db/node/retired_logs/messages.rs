@@ -1,4 +1,4 @@
-//! The peer messages for retired logs, from cluster version 6.
+//! The peer messages for retired logs.
 
 use bytes::Bytes;
 use kvstore_core::cluster::ChangePosition;

@@ -100,9 +100,6 @@ pub struct ShardRoute {
     health: OnceLock<Arc<HealthTable>>,
     barrier: SharedBarrier,
     request_sampler: OnceLock<Box<RequestSampler>>,
-    token_checksums: AtomicBool,
-    /// True if every node can decode a reply that names an exceeded limit.
-    names_limits: AtomicBool,
     /// The cluster's secondary indexes, which limit the number of keys in a batch.
     indexes: ArcSwap<IndexCatalog>,
 }
@@ -150,8 +147,6 @@ impl ShardRoute {
             health: OnceLock::new(),
             barrier: SharedBarrier::default(),
             request_sampler: OnceLock::new(),
-            token_checksums: AtomicBool::new(false),
-            names_limits: AtomicBool::new(false),
             indexes: ArcSwap::default(),
         })
     }
@@ -199,11 +194,6 @@ impl ShardRoute {
     /// or its resharding was cancelled.
     pub fn was_split(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
-    }
-
-    /// True if every node of the cluster can read watch tokens with checksums.
-    pub(crate) fn allows_token_checksums(&self) -> bool {
-        self.token_checksums.load(Ordering::Relaxed)
     }
 
     /// Returns the cluster's secondary indexes, as far as this node knows them.
@@ -531,10 +521,6 @@ impl ShardRoute {
             self.check_majority()?;
         }
         active.queue.push_until(command, deadline, turn)
-    }
-
-    pub fn set_token_checksums(&self, is_allowed: bool) {
-        self.token_checksums.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Handles a Raft message from another replica, or a client request that another node

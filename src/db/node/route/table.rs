@@ -16,9 +16,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use kvstore_core::cluster::{
-    Capability, ClusterState, ShardGroups, SwitchRecord, VersionGate as _,
-};
+use kvstore_core::cluster::{ClusterState, ShardGroups, SwitchRecord};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use parking_lot::Mutex;
@@ -309,10 +307,7 @@ impl ShardRoute {
             self.copy_attempt_max.store(state.switch_number(), Ordering::Relaxed);
         }
 
-        self.barrier.set_mixed(!state.has_capability(Capability::SharedBarriers));
-        self.set_token_checksums(state.has_capability(Capability::TokenChecksums));
         self.set_indexes(state.indexes());
-        self.set_names_limits(state.has_capability(Capability::NamedLimits));
     }
 
     /// Passes all queued and future commands to `redirect`, and lets the route's task end.

@@ -2,7 +2,6 @@
 //! the leader's node, and returns the outcomes to the clients.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,11 +39,6 @@ const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 const FORWARD_ROUNDS_MAX: u32 = 15;
 
 impl ShardRoute {
-    /// Sets whether replies to forwarded writes may name an exceeded limit.
-    pub(crate) fn set_names_limits(&self, is_supported: bool) {
-        self.names_limits.store(is_supported, Ordering::Relaxed);
-    }
-
     /// Commits commands that another node forwarded, batched with those of local clients. Rejects
     /// them unless the local replica leads.
     pub(super) async fn serve_forwarded(&self, replica: &Replica, proposal: &Proposal) -> Reply {
@@ -74,7 +68,6 @@ impl ShardRoute {
             match timeout(check_interval, &mut response).await {
                 Ok(Ok(Reply::Applied(outcomes, stages, limit))) => {
                     let stages = stages.filter(|_| asks_for_stages);
-                    let limit = limit.filter(|_| self.names_limits.load(Ordering::Relaxed));
                     return Reply::Applied(outcomes, stages, limit);
                 }
                 Ok(Ok(reply)) => return reply,

@@ -29,20 +29,6 @@ fn optional_fields_round_trip_and_limit_the_guess() {
 }
 
 #[test]
-fn rules_version_comes_from_the_number_or_from_the_flags_of_earlier_releases() {
-    let version = |fields: &str| {
-        let text = TEXT.replace(r#""wall""#, &format!(r#"{fields}"wall""#));
-        serde_json::from_str::<ClockFile>(&text).expect("a valid file").rules_version()
-    };
-    let flags = r#""has_version_4_rules":true,"has_version_5_rules":true,"#;
-
-    assert_eq!(version(""), 0);
-    assert_eq!(version(r#""has_version_4_rules":true,"#), 4);
-    assert_eq!(version(flags), 5);
-    assert_eq!(version(&format!(r#""cluster_version":7,{flags}"#)), 7);
-}
-
-#[test]
 fn file_without_optional_fields_counts_downtime_but_no_correction() {
     assert_eq!(guess(TEXT, 1_800_000_001_000, 9), Some(1_300));
     assert_eq!(guess(&TEXT.replace("1800000000000", "1"), 1_500, 9), Some(1_300));

@@ -10,8 +10,7 @@
 //!    guesses of the latest epoch count.
 //! 3. It expires the keys that are due at that time.
 //!
-//! An uncertain follower takes the time from its leader. Below cluster version 3, replicas cannot
-//! exchange readings, so only a group's sole voter counts downtime.
+//! An uncertain follower takes the time from its leader.
 //!
 //! # Messages
 //!
@@ -153,12 +152,8 @@ impl Replica {
     async fn sync_as_follower(&self, leader: ReplicaId, node: &NodeName) -> Option<()> {
         let clock = self.state.clock();
         let own = self.read_clock(None);
-        let reading = if clock.peers_can_sync() {
-            let reading = self.request_reading(leader, node, Timestamp::BEGINNING).await;
-            reading.filter(|reading| reading.is_certain && reading.stamp >= own.stamp)?
-        } else {
-            own
-        };
+        let reading = self.request_reading(leader, node, Timestamp::BEGINNING).await;
+        let reading = reading.filter(|reading| reading.is_certain && reading.stamp >= own.stamp)?;
 
         clock.set(self.settings.clock.steady(), reading, None);
         Some(())
@@ -207,17 +202,10 @@ impl Replica {
     async fn agree_on_time(&self, own: ClockReading, term: u64) -> Option<ClockReading> {
         let members = self.with_server(|metrics| Arc::clone(&metrics.membership_config));
         let members = members.membership();
-        let clock = self.state.clock();
         let others = self.other_voters(members);
 
         if others.is_empty() || injected_bugs::is(Bug::DowntimeWithoutQuorum) {
             return Some(ClockReading { time: self.count_downtime(own.time, own.guess), ..own });
-        }
-        if !clock.peers_can_sync() {
-            if own.guess.saturating_since(own.time) >= LOGGED_MIN && self.next_expiry().is_some() {
-                tracing::warn!(group = %self.group, "downtime does not count toward TTLs below cluster version 3; run `kvstore cluster upgrade`");
-            }
-            return Some(own);
         }
 
         let mut responses = FuturesUnordered::new();

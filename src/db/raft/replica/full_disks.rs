@@ -4,8 +4,6 @@
 //! into the first quarter of its reserve, so that disks which fill together stay in step and one
 //! delete frees them all. Beyond that, the follower rejects entries that add data, and falls behind
 //! like a node that is down.
-//!
-//! Below cluster version 4, followers may be unable to reject entries, so one full voter stops puts.
 
 use std::time::Duration;
 

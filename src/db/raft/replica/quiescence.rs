@@ -10,7 +10,7 @@
 //! |---|---|
 //! | a write, leadership transfer or membership change | the leader wakes, and its next heartbeat wakes the followers |
 //! | the leader dies, restarts or is partitioned | no coalesced heartbeat lists the group, so the followers wake after an election timeout and hold an election, unless `node/failover` starts one sooner |
-//! | a follower is down, is missing an entry, or runs an older release | it does not report that it is quiesced, so the leader stays awake |
+//! | a follower is down or is missing an entry | it does not report that it is quiesced, so the leader stays awake |
 //!
 //! Each group is listed explicitly, because a live node may still have lost the leader of one
 //! group. Safety does not depend on this module: a coalesced heartbeat neither extends a lease nor

@@ -21,11 +21,8 @@ pub(super) fn choose(selection: &Selection, ignored: &[&Pointer]) -> Vec<Field> 
     };
 
     let mut candidates: Vec<_> = tested_with(&[Test::Equal]).collect();
-    // Below cluster version 5, some nodes may be unable to use the other tests.
-    if selection.has_options {
-        candidates.extend(membership_fields(selection));
-        candidates.extend(tested_with(&[Test::Missing]));
-    }
+    candidates.extend(membership_fields(selection));
+    candidates.extend(tested_with(&[Test::Missing]));
     if sorted.is_empty() {
         candidates.extend(tested_with(&RANGE_TESTS).find(|it| !ignored.contains(&it.pointer())));
     }

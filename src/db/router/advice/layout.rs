@@ -29,7 +29,7 @@ const EVIDENT_SIBLINGS_MIN: usize = 8;
 /// The keys of a recommended index, and its partitions.
 pub(super) enum Coverage<'a> {
     Prefix(&'a str, Option<KeyGroups>),
-    Pattern(KeyPattern, KeyGroups),
+    Pattern(KeyPattern),
 }
 
 /// The keys whose entries a query examines in the recommended index.
@@ -91,7 +91,7 @@ impl<'a> Scope<'a> {
         let delimiter = rule.delimiter.to_string();
         let text = layout.segments.join(&delimiter) + &delimiter;
         let pattern = KeyPattern::new(&text, &delimiter);
-        pattern.map_or(Coverage::Prefix(self.prefix, None), |it| Coverage::Pattern(it, rule))
+        pattern.map_or(Coverage::Prefix(self.prefix, None), Coverage::Pattern)
     }
 }
 

@@ -26,7 +26,7 @@ impl Application {
         }
 
         let order = Some(Order { fields: vec![Field::parse(field).expect("valid")] });
-        let selection = Selection { order, has_patterns: true, ..Selection::default() };
+        let selection = Selection { order, ..Selection::default() };
         let end = beyond_prefix(prefix.as_bytes());
         let range = KeyRange::new(prefix.as_bytes(), end.as_deref());
         let index = recommend(&self.existing(), range, &selection, selection.sort_fields())

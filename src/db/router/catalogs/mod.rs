@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kvstore_core::cluster::{Capability, ClusterState, TransitionError, VersionGate as _};
+use kvstore_core::cluster::{ClusterState, TransitionError};
 use kvstore_core::command::Command;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::telemetry::Metrics;
@@ -39,9 +39,6 @@ const SEARCH_PAUSE_FACTOR: u32 = 19;
 
 /// Definitions that are part of the cluster state, and of which each shard has a copy.
 pub trait Catalog: Clone + Default + PartialEq + Send + Sync {
-    /// What all nodes must support before a shard gets the catalog.
-    const CAPABILITY: Capability;
-
     /// Returns the cluster's catalog.
     fn of(state: &ClusterState) -> &Self;
 
@@ -142,8 +139,7 @@ pub(super) async fn state_to_follow<C: Catalog>(
     shard: &Shard,
     node: &Node,
 ) -> Result<Option<Arc<ClusterState>>> {
-    let state = node.meta().state().filter(|state| state.has_capability(C::CAPABILITY));
-    let Some(state) = state else { return Ok(None) };
+    let Some(state) = node.meta().state() else { return Ok(None) };
 
     let own = shard.route().local_replica().and_then(|replica| C::of_replica(&replica));
     let Some(newer) = own.filter(|own| own.generation() > C::of(&state).generation()) else {

@@ -201,9 +201,7 @@ impl Router {
         };
 
         let mut granted = grant(limit.leases).await;
-        if limit.has_shares
-            && matches!(granted, Err(EtcdFailure::Rejected(EtcdError::TooManyLeases)))
-        {
+        if matches!(granted, Err(EtcdFailure::Rejected(EtcdError::TooManyLeases))) {
             let others =
                 self.leases_of_others(self.slices(), self.etcd_shard().id(), owner, deadline);
             let others = Box::pin(others).await?;

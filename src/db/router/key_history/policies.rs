@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, ClusterState, HistoryCatalog};
+use kvstore_core::cluster::{ClusterState, HistoryCatalog};
 use kvstore_core::command::{Command, KeyHistoryCommand};
 use kvstore_core::error::Result;
 use tokio::time::Instant;
@@ -18,8 +18,6 @@ use crate::router::typed_read::Read;
 const SIZES_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Catalog for HistoryCatalog {
-    const CAPABILITY: Capability = Capability::KeyHistory;
-
     fn of(state: &ClusterState) -> &Self {
         state.key_history()
     }

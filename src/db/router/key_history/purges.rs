@@ -69,19 +69,6 @@ impl Router {
         Ok(total)
     }
 
-    /// Deletes the past versions of `key` as cluster version 6 does, and returns their number.
-    ///
-    /// # Errors
-    ///
-    /// As [`Router::put`].
-    pub async fn purge_key(&self, key: &Key, deadline: Instant) -> Result<u32> {
-        let command = |_| KeyHistoryCommand::Purge { key: key.clone() };
-        match self.propose_purge(key, &command, deadline).await? {
-            Outcome::Purged { count } => Ok(count),
-            other => Err(rejection_error(other, None)),
-        }
-    }
-
     /// Deletes the past versions of `keys`, and returns their number. A key that was deleted by the
     /// history time `removed_by` loses its entire history.
     ///

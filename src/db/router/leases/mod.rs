@@ -154,7 +154,7 @@ impl Router {
             match self.propose_lease(slices.home_of(id), command, deadline).await {
                 Ok(LeaseOutcome::Granted(id)) => return Ok(id),
                 Ok(LeaseOutcome::IdTaken) => {}
-                Ok(LeaseOutcome::TooMany) if limit.has_shares && others.is_none() => {
+                Ok(LeaseOutcome::TooMany) if others.is_none() => {
                     let count = |slices: ShardMap| {
                         self.leases_of_others(slices, slices.home_of(id), owner, deadline)
                     };

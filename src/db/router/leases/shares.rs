@@ -27,34 +27,24 @@ const CENSUS_AGE_MAX: Duration = Duration::from_secs(2);
 /// The limit on the leases with the same home shard.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseLimit {
-    /// The most leases that one user may have.
+    /// The most leases that one user may have. The leases of other users count half.
     pub leases: u64,
-    /// True if the leases of other users count only half. Needs `Capability::LeaseShares`.
-    pub has_shares: bool,
 }
 
 impl LeaseLimit {
     /// The limit for clients. Tests use lower limits.
     pub const LEASES: u64 = 100_000;
 
-    pub const fn new(has_shares: bool) -> Self {
-        Self { leases: Self::LEASES, has_shares }
-    }
+    pub const DEFAULT: Self = Self { leases: Self::LEASES };
 
     pub(in crate::router) fn exceeded(self) -> Error {
-        let Self { leases, has_shares } = self;
-        let cause = if has_shares {
-            format!(
-                "the user has reached its limit of {leases} leases in one shard, to which other users' leases count half"
-            )
-        } else {
-            format!("the shard has reached its limit of {leases} leases")
-        };
-
-        let message = format!("{cause}; revoke unused leases, or attach several keys to one lease");
+        let message = format!(
+            "the user has reached its limit of {} leases in one shard, to which other users' leases count half; revoke unused leases, or attach several keys to one lease",
+            self.leases
+        );
         Error::new(Reason::LimitExceeded, message)
             .with("limit", "leases in one shard")
-            .with("max", leases)
+            .with("max", self.leases)
             .with("unit", "leases")
     }
 }

@@ -98,8 +98,7 @@ impl<'a> Planner<'a> {
     /// Recommends an index for a query that was scanned, unless an equally good index exists or is
     /// building.
     pub(super) fn advice(self) -> Option<ScanAdvice> {
-        // Below cluster version 6, the requesting node may be unable to decode advice.
-        if !self.selection.has_patterns || !self.selection.may_use_index() {
+        if !self.selection.may_use_index() {
             return None;
         }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kvstore_core::cluster::{Capability, ClusterState, Quota, QuotaCatalog};
+use kvstore_core::cluster::{ClusterState, Quota, QuotaCatalog};
 use kvstore_core::command::{Command, QuotaCommand};
 use kvstore_core::error::Result;
 use kvstore_core::types::ShardId;
@@ -58,8 +58,6 @@ pub(super) fn successor(row: &TenantRow) -> String {
 }
 
 impl Catalog for QuotaCatalog {
-    const CAPABILITY: Capability = Capability::Quotas;
-
     fn of(state: &ClusterState) -> &Self {
         state.quotas()
     }

@@ -37,7 +37,7 @@ pub enum ReadRequest {
     },
     /// Shard statistics.
     Figures,
-    /// Shard statistics, with exact counts where possible. Needs `Capability::ExactCounts`.
+    /// Shard statistics, with exact counts where possible.
     Counts,
     /// Change log entries.
     Changes {
@@ -49,14 +49,13 @@ pub enum ReadRequest {
     },
     /// Which of these cross-shard transactions the primary shard has committed.
     Decisions(Vec<TxnId>),
-    /// Lease state. Needs `Capability::Leases`.
+    /// Lease state.
     Leases(LeaseQuery),
-    /// A page of the past versions of keys. Needs `Capability::KeyHistory`.
+    /// A page of the past versions of keys.
     Versions(VersionQuery),
     /// A read of a shard in etcd mode.
     Etcd(EtcdRead),
-    /// The previous values that a large change of etcd mode stores separately. Such changes exist
-    /// only with `Capability::LargeRevisions`.
+    /// The previous values that a large change of etcd mode stores separately.
     DetachedValues {
         /// The change's revision.
         revision: u64,
@@ -65,15 +64,15 @@ pub enum ReadRequest {
     },
     /// A page of a key's history, whose result is that of a read of etcd mode.
     KeyHistory(KeyHistoryQuery),
-    /// The catalog of secondary indexes. Needs `Capability::Indexes`.
+    /// The catalog of secondary indexes.
     Indexes,
-    /// The size and use of the indexes with these ids. Needs `Capability::FieldExpressions`.
+    /// The size and use of the indexes with these ids.
     IndexStatistics(Vec<u64>),
-    /// The sizes of folders. Needs `Capability::Usage`.
+    /// The sizes of folders.
     Usage(UsageQuery),
-    /// The history policies and their sizes. Needs `Capability::KeyHistory`.
+    /// The history policies and their sizes.
     HistoryStatus,
-    /// The quotas, or the counters of tenants. Needs `Capability::Quotas`.
+    /// The quotas, or the counters of tenants.
     Quotas(QuotaQuery),
     /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {

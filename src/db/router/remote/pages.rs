@@ -29,15 +29,12 @@ use crate::router::{Query, ScanReport, Selection};
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const BOUNDED: u8 = 4;
-/// Needs `Capability::Documents`. Earlier releases reject a request with this flag.
+/// This flag and the next two are set together, and announce the parts of a selection.
 const SELECTED: u8 = 8;
-/// Needs `Capability::Indexes`. Earlier releases reject a request with this flag.
 const EXTENSIONS: u8 = 16;
-/// Needs `Capability::FieldExpressions`. Earlier releases reject a request with this flag.
 const OPTIONS: u8 = 32;
-/// Needs cluster version 6. Earlier releases reject a request with this flag.
 const ADDITIONS: u8 = 64;
-/// Needs `Capability::KeyPatterns`. Earlier releases reject a request with this flag.
+/// Release 0.7.0 gives advice only with this flag.
 const PATTERNS: u8 = 128;
 
 const LAST_PAGE: u8 = 0;
@@ -191,29 +188,20 @@ fn read_report(cursor: &mut Cursor<'_>) -> Option<ScanReport> {
 
 pub(super) fn put_query(buffer: &mut Vec<u8>, query: &Query) {
     let range = query.range();
-    let with_options = query.selection().filter(|selection| selection.sends_options());
-    let with_additions = with_options.filter(|selection| selection.has_added_terms());
-    let extended = with_options.or(query.selection().filter(|selection| selection.is_extended()));
+    let with_additions = query.selection().filter(|selection| selection.has_added_terms());
     buffer.push(
         flag(query.direction() == Direction::Reverse, REVERSE)
             | flag(query.keys_only(), KEYS_ONLY)
             | flag(range.end.is_some(), BOUNDED)
-            | flag(query.selection().is_some(), SELECTED)
-            | flag(extended.is_some(), EXTENSIONS)
-            | flag(with_options.is_some(), OPTIONS)
-            | flag(with_additions.is_some(), ADDITIONS)
-            | flag(with_options.is_some_and(|selection| selection.has_patterns), PATTERNS),
+            | flag(query.selection().is_some(), SELECTED | EXTENSIONS | OPTIONS | PATTERNS)
+            | flag(with_additions.is_some(), ADDITIONS),
     );
     put_slice(buffer, range.start);
     put_slice(buffer, range.end.unwrap_or_default());
     if let Some(selection) = query.selection() {
         selection.encode(buffer);
-    }
-    if let Some(selection) = extended {
         selection.encode_extensions(buffer);
         put_slice(buffer, query.position());
-    }
-    if let Some(selection) = with_options {
         selection.encode_options(buffer);
     }
     if let Some(selection) = with_additions {
@@ -243,7 +231,6 @@ pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
     let position = cursor.slice()?;
     if has(OPTIONS) {
         selection = selection.decode_options(cursor)?;
-        selection.has_patterns = has(PATTERNS);
     }
     if has(ADDITIONS) {
         selection = selection.decode_added_terms(cursor)?;

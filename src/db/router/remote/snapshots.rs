@@ -43,7 +43,7 @@ pub enum Step {
     Page { query: Query, limits: PageLimits },
     /// Releases the views once they have been idle for this many milliseconds.
     End { after_ms: u64 },
-    /// Exports a page of changes from each view. Needs `Capability::ContinuousBackup`.
+    /// Exports a page of changes from each view.
     Export(ExportRequest),
 }
 

@@ -90,7 +90,6 @@ fn query_with_options() -> Query {
         index: Some("i".to_owned()),
         is_count: true,
         may_tally: true,
-        has_options: true,
         ..ordered_query().selection().expect("a selection").clone()
     };
     let selection = selection.collating(vec![field("/a").pointer().clone()], Vec::new());
@@ -120,24 +119,23 @@ fn one_policy_status([time, bytes]: [u64; 2]) -> ReadResult {
 fn queries_keep_their_encoding_with_and_without_options() {
     let released: &[u8] = b"\x19\x01a\0\0\0\0\0\0\xa0\x8d\x06\
         \x02\x02/a\0\x011\x02/a\x01\x03[1]\x01\x02/a\x03\x01\x05\x01\x02key";
-    let with_options: &[u8] = b"\x3a\x01a\0\0\0\0\0\x01\xa0\x8d\x06\
+    let with_options: &[u8] = b"\xba\x01a\0\0\0\0\0\x01\xa0\x8d\x06\
         \x02\x02/a\0\x011\x02/a\x01\x03[1]\x01\x02/a\x03\x01\0\
         \x01\x02/b\x01\x01\x02/a\x01i\x03\x01\0";
 
-    for (query, expected) in [(ordered_query(), released), (query_with_options(), with_options)] {
-        let mut bytes = Vec::new();
-        put_query(&mut bytes, &query);
-        assert_eq!(bytes, expected);
-        assert_eq!(read_query(&mut Cursor::new(expected)), Some(query));
-    }
+    assert_eq!(read_query(&mut Cursor::new(released)), Some(ordered_query()));
+
+    let mut bytes = Vec::new();
+    put_query(&mut bytes, &query_with_options());
+    assert_eq!(bytes, with_options);
+    assert_eq!(read_query(&mut Cursor::new(with_options)), Some(query_with_options()));
 }
 
 #[test]
 fn times_and_contains_any_keep_their_encoding() {
     let pointer = Pointer::parse("/a").expect("a pointer");
     let memberships = vec![MembershipTest::contains_any(pointer.clone(), "[]").expect("a test")];
-    let selection =
-        Selection { memberships, has_options: true, has_patterns: true, ..Selection::default() };
+    let selection = Selection { memberships, ..Selection::default() };
     let selection = selection.collating(Vec::new(), vec![pointer]);
     let query = Query::of_bounds(b"a".into(), None, Direction::Forward, false);
     let query = query.selecting(Some(Arc::new(selection)));

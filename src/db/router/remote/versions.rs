@@ -9,8 +9,6 @@
 //! | end | `0` for none, or `1` and a position |
 //! | page | a list of: position, detail; then the page's end |
 //! | detail | `0` retained: row (slice), is a removal (1), previous version or 0, is truncated (1); `1` missing: a list of versions; `2` step: current version, bytes; `3` unreachable; `4` leased; `5` and `6` as `0` and `2`, with a TTL at the end; `7` surplus: count, time of the removal or 0 |
-//!
-//! The tasks from `3` and the details from `5` need cluster version 7.
 
 use bytes::Bytes;
 use kvstore_core::command::fields::{read_bool, read_count, read_key, read_many, read_text};

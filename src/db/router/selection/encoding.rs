@@ -8,7 +8,7 @@ use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::{Aggregation, Order, ROWS_MAX, Selection};
 
-/// The codes of the membership tests. Releases without `Capability::ContainsAny` reject the last.
+/// The codes of the membership tests.
 const CONTAINS: u8 = 0;
 const ONE_OF: u8 = 1;
 const CONTAINS_ANY: u8 = 2;
@@ -113,7 +113,6 @@ impl Selection {
         self.readable_from = read_count(cursor)?;
         self.may_tally = read_bool(cursor)?;
         self.is_single_node = read_bool(cursor)?;
-        self.has_options = true;
 
         let is_valid = self.sort_fields().len() <= INDEX_FIELDS_MAX
             && (self.index.is_none() || self.delimiter.is_empty())

@@ -17,7 +17,7 @@ use crate::state_machine::indexes::rows::split_sort_keys;
 /// Maximum number of rows that one node examines for one page.
 const ROWS_MAX: usize = 100_000;
 
-/// Which documents of a range a read returns, and in what form. Needs `Capability::Documents`.
+/// Which documents of a range a read returns, and in what form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Selection {
@@ -33,15 +33,14 @@ pub struct Selection {
     pub is_count: bool,
     /// The number of examined rows after which a node ends its page.
     pub rows_max: usize,
-    /// Further tests that a document must pass. This and the next fields are **extensions**, which
-    /// need `Capability::Indexes`.
+    /// Further tests that a document must pass. This and the next fields are **extensions**.
     pub memberships: Vec<MembershipTest>,
     /// The order of the documents, unless it is the key order. Excludes a delimiter.
     pub order: Option<Order>,
     /// True if pages report how they were read.
     pub explain: bool,
     /// The pointers whose strings compare case-folded; see [`Self::collating`]. This and the next
-    /// fields are **options**, which need `Capability::FieldExpressions`.
+    /// fields are **options**.
     pub ignore_case: Vec<Pointer>,
     /// The name of the index that every shard must use. Excludes a delimiter.
     pub index: Option<String>,
@@ -53,15 +52,11 @@ pub struct Selection {
     pub may_tally: bool,
     /// True if one node is expected to read all shards of a tallied page.
     pub is_single_node: bool,
-    /// True if all nodes support the options.
-    pub has_options: bool,
     /// The pointers whose strings compare as times; see [`Self::collating`]. This and the next
-    /// fields are **additions**, which need cluster version 6.
+    /// fields are **additions**.
     pub as_time: Vec<Pointer>,
     /// What a count totals. Excludes an ordering and a delimiter.
     pub aggregation: Option<Aggregation>,
-    /// True if all nodes support key patterns, and advice in reports.
-    pub has_patterns: bool,
 }
 
 /// An ordering by fields, and then by key.
@@ -127,10 +122,8 @@ impl Default for Selection {
             readable_from: 0,
             may_tally: false,
             is_single_node: false,
-            has_options: false,
             as_time: Vec::new(),
             aggregation: None,
-            has_patterns: false,
         }
     }
 }
@@ -186,17 +179,6 @@ impl Selection {
     /// True if some documents may fail the selection's tests.
     pub(super) const fn has_tests(&self) -> bool {
         !self.tests.is_empty() || !self.memberships.is_empty()
-    }
-
-    /// True if the selection uses an extension.
-    pub(crate) const fn is_extended(&self) -> bool {
-        !self.memberships.is_empty() || self.order.is_some() || self.explain
-    }
-
-    /// True if requests to peers include the options. A peer that lacks them then rejects the
-    /// request instead of running another query.
-    pub(super) fn sends_options(&self) -> bool {
-        self.has_options || self.index.is_some() || self.has_optional_terms()
     }
 
     /// True if the results depend on an option.

@@ -16,7 +16,7 @@ pub(super) const VALUE_BYTES_MAX: usize = 1 << 10;
 /// Maximum size of the JSON text of a time.
 pub(super) const TIME_BYTES_MAX: usize = 64;
 
-/// What a count computes beside the number of documents. Needs `Capability::Aggregates`.
+/// What a count computes beside the number of documents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Aggregation {
     /// The field to group by, if any, followed by the fields to total.

@@ -332,14 +332,17 @@ pub(super) fn token_before(
     Ok(token_at(router, filter.fingerprint(), slices, positions.into())?.encode())
 }
 
-/// Builds a token in the newest format that all nodes can read.
 fn token_at(
     router: &Router,
     fingerprint: u64,
     slices: ShardMap,
     positions: SmallVec<Position, 1>,
 ) -> Result<Token> {
-    let route = router.base_route();
-    let format = if route.allows_token_checksums() { Format::WithChecksums } else { Format::Plain };
-    Ok(Token { format, cluster: route.cluster()?, fingerprint, slices, positions })
+    Ok(Token {
+        format: Format::WithChecksums,
+        cluster: router.base_route().cluster()?,
+        fingerprint,
+        slices,
+        positions,
+    })
 }

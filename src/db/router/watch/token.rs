@@ -11,8 +11,7 @@
 //! | 4 per shard | format 2 only: the checksum of each position (`position.rs`), or 0 if unknown |
 //! | last 4 | CRC-32C of the preceding bytes |
 //!
-//! Clients see the token as base64url text. Release 0.2.0 reads only format 1, so nodes issue that
-//! format until the cluster version allows format 2.
+//! Clients see the token as base64url text. Nodes issue format 2, and still accept format 1.
 
 use std::num::NonZeroU32;
 

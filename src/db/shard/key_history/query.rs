@@ -58,10 +58,10 @@ pub enum VersionTask {
     /// At most one item, which says how to return the key to its state at this history time.
     Plan(Timestamp),
     /// At most one item: the version that the key had at the history time `cut`, or
-    /// [`VersionDetail::Unreachable`]. Needs cluster version 7.
+    /// [`VersionDetail::Unreachable`].
     ReadAt { cut: Timestamp, omit_values: bool },
     /// One [`VersionDetail::Surplus`], which counts the versions beyond the limit `versions`, and the
-    /// versions that were replaced before the history time `since`. Needs cluster version 7.
+    /// versions that were replaced before the history time `since`.
     Count { versions: u32, since: Timestamp },
 }
 

@@ -16,7 +16,7 @@ use super::keyspace::{Keyspace, LiveKey, RecentWrites};
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::work::WorkBudget;
 
-/// A read of one page of a key's history. Needs `Capability::EtcdKeyHistory`.
+/// A read of one page of a key's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyHistoryQuery {
     pub key: Key,

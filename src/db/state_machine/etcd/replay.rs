@@ -5,7 +5,7 @@
 //! in a separate row until the shard opens, because the shard's own revision never decreases, and a
 //! migration must be able to start over.
 //!
-//! A replay is a [`Split::Rows`] step, and needs `Capability::HistoryReplay`:
+//! A replay is a [`Split::Rows`] step:
 //!
 //! | Row | Key | Value |
 //! |---|---|---|

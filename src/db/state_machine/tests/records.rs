@@ -85,34 +85,14 @@ fn too_many_ranges_are_coalesced_or_in_doubt() {
 }
 
 #[test]
-fn batch_has_the_targets_and_weights_of_release_0_4_0_at_every_version() {
+fn batch_has_the_targets_and_weights_of_release_0_4_0() {
     let row = [&[3, 2, 0, 0, 0][..], &[7; 16]].concat();
     for (shards, expected) in
         [(1, &[(0, 21)][..]), (2, &[(1, 21)]), (3, &[(1, 21), (2, 5)]), (4, &[(2, 5), (3, 5)])]
     {
         let router = RowRouter::new(1, ShardLayout::ungrouped(2), ShardLayout::ungrouped(shards));
-        let released = router.below_version_5().route_request(&row).expect("valid");
-        assert!(released.iter().all(|it| it.value == row[..it.weight]));
-
-        for copies in [released, router.route_request(&row).expect("valid")] {
-            assert!(copies.iter().map(|it| (it.target, it.weight)).eq(expected.iter().copied()));
-        }
-    }
-}
-
-#[test]
-fn below_version_5_a_merged_shard_rejects_what_it_cannot_verify() {
-    let router = RowRouter::new(0, ShardLayout::ungrouped(2), ShardLayout::ungrouped(1));
-    for row in [vec![3, 2, 0, 0, 0], Coverage::CONFLICT.encode()] {
-        let copy = router.below_version_5().route_request(&row).expect("valid").remove(0);
-        let row = request_rows::restored("id", copy.value, 9).expect("valid");
-        assert!(!request_rows::is_merged(&row));
-
-        let target = Shard::receiving();
-        assert!(target.split(Split::Rows { attempt: 1, number: 0, rows: vec![row] }));
-        target.serve(Version(1));
-        let outcome = target.apply(with_id("id", put_many(&key_per_shard(2))));
-        assert_eq!(outcome, Outcome::RequestIdReused);
+        let copies = router.route_request(&row).expect("valid");
+        assert!(copies.iter().map(|it| (it.target, it.weight)).eq(expected.iter().copied()));
     }
 }
 

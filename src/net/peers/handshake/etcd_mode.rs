@@ -9,11 +9,6 @@ impl ClientHandshake {
         self.hello.requires_etcd_mode = etcd_mode == Some(true) && self.hello.cluster.is_empty();
         self
     }
-
-    /// Rewords the rejection of a release that does not support etcd mode.
-    pub(crate) fn explain(&self, rejection: PeerRejection) -> PeerRejection {
-        super::hello::explain(&self.hello, rejection)
-    }
 }
 
 impl ServerHandshake {

@@ -1,10 +1,6 @@
-//! Etcd mode in the handshake of releases up to 0.4.0, which ignore `Hello::requires_etcd_mode`.
-//!
-//! Release 0.4.0 reads the mode from the top bit of the shard count. Earlier releases compare the whole
-//! number, and therefore reject a node that requires the mode. A node always sends the bit too,
-//! because it does not know the peer's release before the handshake.
+//! A hello repeats `Hello::requires_etcd_mode` in the top bit of the shard count, and the proofs cover
+//! the mode only through that bit. Release 0.7.0 computes its proofs in the same way.
 
-use crate::peers::rejection::PeerRejection;
 use crate::proto::raft::Hello;
 
 const ETCD_MODE: u32 = 1 << 31;
@@ -23,18 +19,4 @@ pub(crate) fn outgoing(hello: Hello) -> Hello {
 pub(crate) fn incoming(hello: Hello) -> Hello {
     let requires_etcd_mode = hello.requires_etcd_mode || hello.shards & ETCD_MODE != 0;
     Hello { shards: hello.shards & !ETCD_MODE, requires_etcd_mode, ..hello }
-}
-
-/// Replaces the message of a release before 0.4.0, which reports the bit as a shard count.
-pub(crate) fn explain(hello: &Hello, rejection: PeerRejection) -> PeerRejection {
-    let shards = shards_and_mode(hello);
-    if !hello.requires_etcd_mode || !rejection.message.contains(&format!("{shards} shards")) {
-        return rejection;
-    }
-
-    let message = format!(
-        "node {} requires etcd mode, but another node runs an older release, which does not support that mode; create a new cluster with this release on all nodes",
-        hello.node
-    );
-    PeerRejection::new(rejection.reason, message)
 }

@@ -145,10 +145,7 @@ impl Handshake {
     ) -> Result<handshake_response::Step, PeerRejection> {
         let service = &self.service;
         let (local, standing) = (&service.local, service.local.standing());
-        let mut secrets = local.secrets(self.secured.as_ref());
-        if local.legacy_policy.may_accept() {
-            secrets.extend(local.legacy_secret(self.secured.as_ref()));
-        }
+        let secrets = local.secrets(self.secured.as_ref());
 
         // Several secrets may be valid, so respond with the one that the client used.
         let secret = secrets.iter().find(|secret| called.proves(secret, proof));
@@ -159,6 +156,7 @@ impl Handshake {
 
         called.check(secret, &local.who, &standing, proof)?;
         local.check_certificate(&called.node, self.secured.as_ref())?;
+        local.check_release(&called.node, called.oldest_version())?;
         called.check_etcd_mode(&local.who, local.etcd_mode())?;
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
             return Err(PeerRejection::new(Reason::NotAdmitted, why));

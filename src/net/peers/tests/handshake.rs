@@ -91,6 +91,22 @@ async fn callee_has_to_prove_the_secret_too() {
 }
 
 #[tokio::test]
+async fn migrating_node_rejects_only_older_releases() {
+    let sender = Node::start(member("n1", 1), &Double::new());
+    let receiving = Node::start(member("n2", 2), &Double::new());
+    assert!(sender.local.check_release(&name("n3"), 0).is_ok(), "0.7.0 is accepted by default");
+
+    for node in [&sender, &receiving] {
+        node.local.reject_older_releases(true);
+    }
+    let rejection = sender.local.check_release(&name("n3"), 0).expect_err("an older release");
+    assert!(rejection.to_string().contains("stop node n3"), "{rejection}");
+
+    sender.knows(&[&receiving]);
+    assert_eq!(sender.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
+}
+
+#[tokio::test]
 async fn nodes_connect_without_a_secret() {
     let receiver = Double::new();
     let sender = Node::start(Setup { secret: "", ..member("n1", 1) }, &Double::new());

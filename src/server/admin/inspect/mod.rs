@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use kvstore_api::kv::validate;
-use kvstore_core::cluster::{Capability, NodeName};
+use kvstore_core::cluster::NodeName;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_net::proto::admin::{
     GetMetricsHistoryRequest, GetMetricsHistoryResponse, ListClusterSlowResponse, ListSlowResponse,
@@ -151,7 +151,6 @@ impl AdminApi {
         let body = if node.0 == self.node_id() {
             self.clone().serve_query(query).await?
         } else {
-            self.cluster().check_capability(Capability::NodeInspection)?;
             let peers = self.operations.observer.peers();
             let limit = limit + peers.round_trip_allowance(node);
             let sent = peers.ask(node, peer::encode_request(query), limit);

@@ -69,13 +69,8 @@ async fn history_is_restored_into_another_layout_or_rejected() {
         assert_eq!(versions(&target, "other").await.len(), 3);
     }
 
-    for (settings, cause) in [
-        (&["kvstore.cluster.version-max=6"][..], "needs cluster version 7"),
-        (&["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"], "etcd mode cannot store"),
-    ] {
-        let target = TestNode::with(settings).await;
-        let error = archived.backup(&target, "restore", "--name b").failed(1);
-        assert!(error.contains(cause), "{error}");
-        succeed(&target, "put still-open 1");
-    }
+    let target = TestNode::with(&["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"]).await;
+    let error = archived.backup(&target, "restore", "--name b").failed(1);
+    assert!(error.contains("etcd mode cannot store"), "{error}");
+    succeed(&target, "put still-open 1");
 }

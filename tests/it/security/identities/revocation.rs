@@ -156,7 +156,7 @@ async fn rules_are_managed_over_rest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revocations_survive_restores_and_restarts_and_need_version_6() {
+async fn revocations_survive_restores_and_restarts() {
     let backups = tempfile::tempdir().expect("a directory");
     let backups = backups.path().to_str().expect("UTF-8");
     let restore = ["backup", "restore", backups, "--only", "users"];
@@ -173,10 +173,4 @@ async fn revocations_survive_restores_and_restarts_and_need_version_6() {
     node.open().await;
     let rules = kvstore(&node, &["cert", "rules"], b"").done();
     assert!(rules.contains(ID) && rules.contains(OTHER_ID), "{rules}");
-
-    let older = TestNode::with(&["kvstore.cluster.version-max=5"]).await;
-    for command in [&["cert", "revoke", ID][..], &["cert", "allow", ID, "--user=admin"], &restore] {
-        let message = kvstore(&older, command, b"").failed(1);
-        assert!(message.contains("version 6"), "{message}");
-    }
 }

@@ -49,8 +49,8 @@ async fn new_cluster_rejects_unfit_issuers_and_logs_each_cause_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_from_before_0_6_0_rejects_and_reports_unfit_issuers() {
-    let site = Site::start(&["kvstore.cluster.version-max=5"]);
+async fn unfit_issuers_are_rejected_and_reported_by_default() {
+    let site = Site::start(&[]);
     let mut unlisted = authority("middle");
     unlisted.key_usages = vec![KeyUsagePurpose::CrlSign];
     assert!(!site.accepts(&site.ca.issue(unlisted).issue_chain(admin())).await);

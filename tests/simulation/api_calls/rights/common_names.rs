@@ -5,7 +5,7 @@ use kvstore_net::proto::admin::{Names, SetUserRequest};
 use super::*;
 
 #[tokio::test]
-async fn binding_a_common_name_needs_cluster_version_5() {
+async fn common_name_can_be_bound() {
     let node = Guarded::new();
     let mut admin = AdminServiceClient::new(node.channel_for('A'));
     let request = SetUserRequest {
@@ -14,9 +14,6 @@ async fn binding_a_common_name_needs_cluster_version_5() {
         ..SetUserRequest::default()
     };
 
-    for (version, is_bound) in [(4, false), (5, true)] {
-        Arc::make_mut(&mut node.bench.cluster.ring.lock()).cluster_version = version;
-        assert_eq!(admin.set_user(request.clone()).await.is_ok(), is_bound);
-        assert_eq!(node.bench.cluster.users.lock().users.contains_key("apiserver"), is_bound);
-    }
+    admin.set_user(request).await.expect("bound");
+    assert!(node.bench.cluster.users.lock().users.contains_key("apiserver"));
 }

@@ -115,10 +115,9 @@ async fn recreated_user_inherits_neither_leases_nor_request_ids() {
     let mut client = Client::new(node.channel_for('W'));
     let request = GrantLeaseRequest { ttl: 600, request_id: Some("same".to_owned()) };
     let mut id = client.grant_lease(request.clone()).await.expect("granted").into_inner().id;
-    Arc::make_mut(&mut node.bench.cluster.ring.lock()).cluster_version = 4;
 
     for _ in 0..2 {
-        // Neither the upgrade nor an edit takes a lease from its owner.
+        // An edit does not take a lease from its owner.
         let get = GetLeaseRequest { id, keys: false };
         set_writer(&node).await.expect("edits");
         assert_eq!(client.get_lease(get).await.expect("owned").into_inner().owner, "user-W");
@@ -139,19 +138,4 @@ async fn recreated_user_inherits_neither_leases_nor_request_ids() {
         assert_ne!(own, id, "the grant was mistaken for a retry");
         id = own;
     }
-}
-
-#[tokio::test]
-async fn name_with_leases_cannot_be_reused_at_cluster_version_3() {
-    let node = Guarded::new();
-    Arc::make_mut(&mut node.bench.cluster.ring.lock()).cluster_version = 3;
-    let id = grant(&mut Client::new(node.channel_for('W'))).await;
-    delete_writer(&node).await;
-
-    assert_eq!(code(set_writer(&node).await), Code::FailedPrecondition);
-
-    let mut admin = Client::new(node.channel_for('A'));
-    admin.revoke_lease(RevokeLeaseRequest { id }).await.expect("revokes");
-    set_writer(&node).await.expect("creates");
-    assert!(!node.bench.cluster.users.lock().has_incarnations());
 }

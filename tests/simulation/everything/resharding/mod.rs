@@ -76,11 +76,11 @@ pub(super) struct Absence {
 /// shards have different leaders.
 pub(super) fn deploy(world: &World, seed: u64, is_scripted: bool) -> Arc<Deployment> {
     let founders = if is_scripted { 5 } else { world.pick(&[1, 3, 3, 4, 4, 5]) };
-    // The first split keeps the group ids of release 0.4.0 if enough shards are configured.
     let groups = world.pick(&[2, 4, 6]);
+    // Some runs are upgraded after their first split, which keeps the configured group ids.
     let is_old = groups >= COUNTS[0] && founders > 1 && !is_scripted && world.one_in(4);
 
-    let version_max = is_old.then_some(4);
+    let version_max = is_old.then_some(7);
     let shape = Shape { founders, spares: 2, groups, version_max, ..random_shape(world) };
     deploy_manual(shape, random_history(world), seed)
 }
@@ -126,7 +126,7 @@ impl Operator<'_> {
             Box::pin(self.reshard(shards, &faults)).await?;
 
             let is_last = shards == 1;
-            let needs_upgrade = self.cluster_version() < Capability::Resharding.since();
+            let needs_upgrade = self.cluster_version() < Capability::ResumableCopies.since();
             if let Some(absence) = &mut self.absence {
                 absence.missed_switches += 1;
                 if absence.missed_switches == 1 && !is_last && !needs_upgrade && world.one_in(2) {
@@ -163,12 +163,7 @@ impl Operator<'_> {
             None
         };
 
-        let span = SplitSpan {
-            started: world.now(),
-            ended: None,
-            cluster_version: self.cluster_version(),
-            sources: resharding.sources,
-        };
+        let span = SplitSpan { started: world.now(), ended: None, sources: resharding.sources };
         world.split.set(Some(span));
 
         // A slower network widens the races between nodes.

@@ -5,7 +5,6 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::error::{Error, Reason};
 use kvstore_net::proto::v1::{GetActivityRequest, GetActivityResponse};
 use kvstore_simulator::{Shape, shape};
@@ -87,13 +86,7 @@ impl Workload for Activity {
     }
 
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
-        Box::pin(async move {
-            let state = client.deployment.cluster.state();
-            if state.is_some_and(|it| it.has_capability(Capability::Usage)) {
-                check_rates(client).await?;
-            }
-            Ok(())
-        })
+        Box::pin(check_rates(client))
     }
 }
 

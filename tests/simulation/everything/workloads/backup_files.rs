@@ -1,7 +1,7 @@
 //! VerifyBackupFile. A node never reports an intact SSTable as corrupt, and sends the request to
 //! another node only if the cluster version allows it.
 
-use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::cluster::NodeName;
 use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::timeout;
 
@@ -27,12 +27,11 @@ async fn verify(client: &Client<'_>) -> Result<bool> {
         let mut result = Err(Error::new(Reason::NotServing, "no shard has an SSTable"));
         if let Some((node, shard, file)) = table {
             let is_local = node == *at.node.name();
-            let is_allowed = is_local || at.node.has_capability(Capability::BackupChecks);
             result = at.agent.verify_file(&node, cut.run, shard, file).await;
             match &result {
-                Ok(verdict) if verdict.corrupt || !is_allowed => world.record.violate(format!(
-                    "{node} returned {verdict:?} for an intact file (request allowed: {is_allowed})"
-                )),
+                Ok(verdict) if verdict.corrupt => {
+                    world.record.violate(format!("{node} returned {verdict:?} for an intact file"));
+                }
                 Ok(_) if !is_local => world.count("verify backup file: on a peer"),
                 _ => {}
             }
@@ -61,10 +60,7 @@ impl Workload for BackupFiles {
 
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            let state = client.deployment.cluster.state();
-            if state.is_some_and(|state| state.has_capability(Capability::BackupChecks))
-                && !client.until_ok("VerifyBackupFile", async || verify(client).await).await?
-            {
+            if !client.until_ok("VerifyBackupFile", async || verify(client).await).await? {
                 return Err("VerifyBackupFile reports that a shard has one replica".to_owned());
             }
             Ok(())

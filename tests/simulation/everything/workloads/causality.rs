@@ -14,7 +14,7 @@ use std::pin::pin;
 
 use futures::TryStreamExt as _;
 use futures::future::{try_join, try_join_all};
-use kvstore_core::cluster::{Capability, VersionGate as _, placement_hash, slice_of};
+use kvstore_core::cluster::{placement_hash, slice_of};
 use kvstore_net::proto::v1::{
     BatchGetRequest, Consistency, CountRequest, FieldTest, Item, RangeRequest, ScanRequest,
     TxnRequest, WatchRequest, field_test, operation_result, scan_response,
@@ -101,15 +101,6 @@ impl Chain {
 
     /// Counts the twin if it is below some number, and the copy if it has reached that number.
     async fn check_count(&self, client: &Client<'_>, level: Consistency) -> Check {
-        if !client
-            .deployment
-            .cluster
-            .state()
-            .is_some_and(|it| it.has_capability(Capability::Documents))
-        {
-            return Ok(());
-        }
-
         let last = self.acknowledged.get();
         let test = Some(field_test::Test::Greater(last.to_string()));
         let request = CountRequest {

@@ -1,7 +1,6 @@
 //! The online consistency check, under load and faults. It must never report a healthy replica as
 //! inconsistent.
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_db::node::check::Verdict;
 use tokio::time::Instant;
 
@@ -17,17 +16,12 @@ impl Workload for ConsistencyChecks {
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
-        // The check is rejected below cluster version 3.
         Box::pin(async move { check(client).await.map(drop) })
     }
 
     /// Without faults, the check must find every group consistent.
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            let state = client.deployment.cluster.state();
-            if !state.is_some_and(|state| state.has_capability(Capability::ConsistencyChecks)) {
-                return Ok(());
-            }
             let deadline = Instant::now() + TIMEOUT;
             while !check(client).await? {
                 if Instant::now() > deadline {

@@ -1,6 +1,5 @@
 //! Key counts. Replicas cache counts under load and faults, and the final count must still be right.
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::error::{Error, Reason, Result};
 
 use super::super::client::Client;
@@ -24,10 +23,6 @@ impl Workload for Counts {
 
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            let state = client.deployment.cluster.state();
-            if !state.is_some_and(|state| state.has_capability(Capability::ExactCounts)) {
-                return Ok(());
-            }
             let estimated = || Error::new(Reason::NotServing, "the count is an estimate");
             let count = async || exact_keys(client).await?.ok_or_else(estimated);
             let before = client.read_all().await?.entries.len() as u64;
@@ -44,8 +39,6 @@ impl Workload for Counts {
 
 /// Returns the number of keys according to a random node, unless it is an estimate.
 async fn exact_keys(client: &Client<'_>) -> Result<Option<u64>> {
-    let counts = client
-        .call(async |at, _| at.router.counts(at.node.has_capability(Capability::ExactCounts)).await)
-        .await?;
+    let counts = client.call(async |at, _| at.router.counts().await).await?;
     Ok(counts.is_exact.then(|| counts.shards.iter().map(|shard| shard.statistics.keys).sum()))
 }

@@ -4,7 +4,6 @@
 use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::error::{Error, Reason};
 use kvstore_db::node::Node;
 use kvstore_db::node::events::EventKind;
@@ -111,15 +110,6 @@ impl Workload for Events {
 
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            if !client
-                .deployment
-                .cluster
-                .state()
-                .is_some_and(|it| it.has_capability(Capability::Events))
-            {
-                return Ok(());
-            }
-
             let request = ListEventsRequest {
                 limit: 1_000,
                 kinds: vec![EventKind::RangeDelete.name().to_owned()],

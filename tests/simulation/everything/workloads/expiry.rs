@@ -9,7 +9,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use futures::future::try_join;
-use kvstore_core::cluster::Capability;
 use kvstore_net::proto::v1::condition::Test;
 use kvstore_net::proto::v1::{BatchPutRequest, Consistency, TxnRequest};
 use tokio::time::Instant;
@@ -39,18 +38,6 @@ struct Lifetime {
     expired: Option<Moment>,
 }
 
-impl Lifetime {
-    /// True if a shard split may have delayed this key's expiry, which is possible before cluster
-    /// version 3.
-    fn may_be_extended(&self, world: &World) -> bool {
-        world.split.get().is_some_and(|split| {
-            split.cluster_version < Capability::SplitClock.since()
-                && self.expired.is_some_and(|expired| expired > split.started)
-                && split.ended.is_none_or(|ended| self.sent < ended)
-        })
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Expiry {
     lifetimes: RefCell<BTreeMap<String, Lifetime>>,
@@ -62,7 +49,7 @@ impl Expiry {
         let (now, mut lifetimes) = (world.now(), self.lifetimes.borrow_mut());
         let life = lifetimes.get_mut(key).expect("only acknowledged keys are read");
         if exists {
-            if life.expired.is_some_and(|at| at < started) && !life.may_be_extended(world) {
+            if life.expired.is_some_and(|at| at < started) {
                 return Err(format!("the expired key {key} reappeared: {life:?}"));
             }
         } else if life.acknowledged < started && life.expired.is_none() {

@@ -4,7 +4,6 @@
 //! tokens in the resource never decrease, a write within the lease's TTL succeeds, and the write of
 //! a holder that has stalled until the lock expired fails.
 
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::Reason;
 use kvstore_net::proto::v1::condition::Test;
 use kvstore_net::proto::v1::{
@@ -87,10 +86,6 @@ async fn hold(client: &Client<'_>) -> Check {
 impl Workload for FencedLock {
     fn profile(&self) -> Profile {
         Profile { clients: 2, think_ms: 3_000, required: &["lock: guarded write"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Leases)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

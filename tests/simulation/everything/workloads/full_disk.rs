@@ -7,7 +7,6 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::error::{Error, Reason};
 use kvstore_db::raft::types::GroupId;
 use kvstore_db::shard::ChangeLogLimits;
@@ -32,10 +31,6 @@ impl FullDisk {
     pub(super) const fn new(clients: u32) -> Self {
         Self { clients, has_filled: Cell::new(false) }
     }
-}
-
-fn sends_notices(cluster: &Cluster) -> bool {
-    cluster.state().is_some_and(|state| state.has_capability(Capability::DiskFullNotices))
 }
 
 /// Returns the nodes that have a replica of the first shard and do not lead it.
@@ -114,7 +109,7 @@ impl Workload for FullDisk {
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let (world, cluster) = (client.world, &client.deployment.cluster);
-            if sends_notices(cluster) && world.one_in(3) && !self.has_filled.replace(true) {
+            if world.one_in(3) && !self.has_filled.replace(true) {
                 let nodes = [(); 2].map(|()| world.pick(&cluster.present()));
                 world.count("fault: full disk");
                 for node in nodes {
@@ -132,11 +127,9 @@ impl Workload for FullDisk {
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let (world, cluster) = (client.world, &client.deployment.cluster);
-            if sends_notices(cluster) {
-                world.phase.set("full disk");
-                if is_from_notice(&check_full(client, &followers(cluster)).await?) {
-                    world.count("disk-full notice");
-                }
+            world.phase.set("full disk");
+            if is_from_notice(&check_full(client, &followers(cluster)).await?) {
+                world.count("disk-full notice");
             }
             Ok(())
         })
@@ -151,7 +144,10 @@ fn cross_shard_deletes_succeed_on_full_disks() {
             let deployment = Deployment::new(Shape { founders, groups: 3, ..shape() }, history, 1);
             let (world, cluster) = (World::new(1), &deployment.cluster);
             cluster.start_all().await.expect("empty disks that work");
-            wait("the cluster has its version", || sends_notices(cluster)).await;
+            wait("the cluster has its version", || {
+                cluster.state().is_some_and(|it| it.has_version())
+            })
+            .await;
             let client = Client::new(&world, &deployment, 0);
             check_full(&client, &cluster.present()).await.expect("with all disks full");
             if founders > 1 {

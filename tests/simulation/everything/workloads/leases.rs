@@ -8,7 +8,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use kvstore_core::access::{Permission, allow};
-use kvstore_core::cluster::Capability;
 use kvstore_core::command::TtlSeconds;
 use kvstore_core::error::Reason;
 use kvstore_core::types::LeaseId;
@@ -223,13 +222,12 @@ async fn revoke_by_owner(client: &Client<'_>) -> Check {
     let owner = format!("owner-{}", client.world.unique());
     let ttl = TtlSeconds::new(10).expect("positive");
     let revoked = client.call(async |at, call| {
-        at.api.cluster().check_capability(Capability::Leases)?;
         let router = at.api.router(allow(&call.caller, Permission::Admin)?);
         // The low limit makes the grant take a census if its home has another lease.
-        let limit = LeaseLimit { leases: 1, has_shares: at.api.has_lease_shares() };
+        let limit = LeaseLimit { leases: 1 };
         let id = match router.grant_lease(ttl, &owner, limit, None, call.deadline).await {
             Err(error) if error.reason() == Reason::LimitExceeded => {
-                router.grant_lease(ttl, &owner, LeaseLimit::new(false), None, call.deadline).await?
+                router.grant_lease(ttl, &owner, LeaseLimit::DEFAULT, None, call.deadline).await?
             }
             granted => granted?,
         };
@@ -294,10 +292,6 @@ async fn await_expiry(client: &Client<'_>, snapshot: &Snapshot, long: Option<u64
 impl Workload for Leases {
     fn profile(&self) -> Profile {
         Profile { clients: 2, think_ms: 500, required: &["lease: attached"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Leases)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

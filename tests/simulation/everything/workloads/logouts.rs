@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::Reason;
 use kvstore_net::proto::v1::{DeleteRequest, PutRequest};
 
@@ -47,10 +46,6 @@ impl Logouts {
 impl Workload for Logouts {
     fn profile(&self) -> Profile {
         Profile { clients: 1, think_ms: 3_000, required: &["logout"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::ExistenceConditions)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use futures::future::try_join;
-use kvstore_core::cluster::{Capability, ShardLayout};
+use kvstore_core::cluster::ShardLayout;
 use kvstore_net::proto::v1::{
     BatchPutRequest, Consistency, GrantLeaseRequest, PutOperation, RevokeLeaseRequest, TxnRequest,
 };
@@ -60,10 +60,6 @@ async fn read(client: &Client<'_>, keys: &[String]) -> Check {
 impl Workload for OneShard {
     fn profile(&self) -> Profile {
         Profile { clients: 1, think_ms: 2_000, required: &["one shard: read"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Leases)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

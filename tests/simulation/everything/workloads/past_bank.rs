@@ -6,7 +6,6 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Kind, Reason};
 use kvstore_net::proto::v1::{EnableHistoryRequest, KeyVersion, ReadAtRequest, key_version};
 
@@ -159,10 +158,6 @@ impl PastBank {
 impl Workload for PastBank {
     fn profile(&self) -> Profile {
         self.profile
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::ConsistentHistory)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 
-use kvstore_core::cluster::Capability;
 use kvstore_net::proto::v1::condition::Test;
 use kvstore_net::proto::v1::{AddOperation, PatchRequest, TxnRequest, patch_request};
 
@@ -83,10 +82,6 @@ async fn increment(client: &Client<'_>, keys: &[String], model: &mut Model) -> C
 impl Workload for Patches {
     fn profile(&self) -> Profile {
         Profile { clients: 1, think_ms: 1_500, required: &["patch"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -5,7 +5,6 @@
 
 use futures::StreamExt as _;
 use futures::future::join;
-use kvstore_core::cluster::Capability;
 use kvstore_net::proto::v1::pipeline_service_server::PipelineService;
 use kvstore_net::proto::v1::pipelined_result::Outcome;
 use kvstore_net::proto::v1::{
@@ -66,10 +65,6 @@ fn stored_version(outcome: Option<&Outcome>) -> Result<Option<u64>, String> {
 impl Workload for Pipelines {
     fn profile(&self) -> Profile {
         Profile { clients: 1, think_ms: 2_000, required: &["pipelined call"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Pipelining)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

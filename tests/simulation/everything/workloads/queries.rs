@@ -9,7 +9,6 @@ use std::fmt::Debug;
 use std::pin::pin;
 
 use futures::TryStreamExt as _;
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_net::proto::v1::{
     Consistency, CountRequest, EventKind, Item, RangeRequest, TxnRequest, WatchRequest, item,
@@ -168,10 +167,6 @@ impl Queries {
 impl Workload for Queries {
     fn profile(&self) -> Profile {
         Profile { clients: 1, think_ms: 3_000, required: &["query: range"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason};
 use kvstore_net::proto::v1::{
     GetUsageRequest, ListTenantsRequest, PutRequest, SetQuotaRequest, TxnRequest,
@@ -164,10 +163,6 @@ impl Quotas {
 impl Workload for Quotas {
     fn profile(&self) -> Profile {
         Profile { clients: 1, think_ms: 1_500, required: &["quota: stopped"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Quotas)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore_backup::points::simulated::{SimArchive, SimWriter};
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_db::node::Node;
 use kvstore_net::proto::v1::{PutRequest, put_request};
@@ -123,14 +122,6 @@ fn tolerate<T>(result: Option<Result<Result<T>>>) -> Check<Option<T>> {
     }
 }
 
-fn is_supported(client: &Client<'_>) -> bool {
-    client
-        .deployment
-        .cluster
-        .state()
-        .is_some_and(|it| it.has_capability(Capability::ContinuousBackup))
-}
-
 impl Workload for RestorePoints {
     fn profile(&self) -> Profile {
         self.profile
@@ -139,9 +130,6 @@ impl Workload for RestorePoints {
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let world = client.world;
-            if !is_supported(client) {
-                return Ok(());
-            }
 
             match world.random(0..40) {
                 // An election.
@@ -164,10 +152,6 @@ impl Workload for RestorePoints {
 
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            if !is_supported(client) {
-                return Ok(());
-            }
-
             self.writers.borrow_mut().clear();
             for _ in 0..FINAL_ROUNDS {
                 // Only a change makes the writer of a restorable chain add a point.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use kvstore_api::ClusterAdmin as _;
 use kvstore_core::access::{CertificateId, ChangeRecord, Document, Revocation};
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::Result;
 use kvstore_storage::util::time::Timestamp;
 
@@ -51,10 +50,6 @@ impl Revocations {
 impl Workload for Revocations {
     fn profile(&self) -> Profile {
         Profile { clients: self.clients, think_ms: 2_000, required: &[] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::CertificateRules)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -6,7 +6,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::Reason;
 use kvstore_net::proto::v1::{
     AddOperation, BatchGetRequest, PutOperation, TouchRequest, TxnRequest,
@@ -87,10 +86,6 @@ impl TtlUpdates {
 impl Workload for TtlUpdates {
     fn profile(&self) -> Profile {
         Profile { clients: 1, think_ms: 1_500, required: &["touch"] }
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

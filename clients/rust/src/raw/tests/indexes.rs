@@ -1,4 +1,4 @@
-//! Waiting for an index, and nodes that are too old for a query.
+//! Waiting for an index, and nodes that lack a service.
 
 use prost::Message as _;
 use tokio::time::Instant;
@@ -8,7 +8,7 @@ use super::fake::{FakeNode, Step};
 use super::{SHORT, client};
 use crate::proto::v1::{
     CreateIndexRequest, DropIndexRequest, Index, ListIndexesRequest, ListIndexesResponse,
-    QueryRequest, QueryResponse,
+    QueryRequest,
 };
 
 fn building() -> Index {
@@ -30,31 +30,8 @@ async fn node_without_the_service_is_reported_as_unsupported() {
         client.list_indexes(ListIndexesRequest::default()).await.map(drop),
         client.drop_index(DropIndexRequest::default()).await.map(drop),
     ] {
-        let failure = result.expect_err("the node is too old");
+        let failure = result.expect_err("the node lacks the service");
         assert!(failure.is_unsupported() && !failure.maybe_applied, "{failure}");
-        assert!(failure.message.contains("kvstore cluster upgrade"), "{failure}");
-    }
-}
-
-#[tokio::test]
-async fn page_of_a_node_that_ignores_an_option_is_rejected() {
-    let current = QueryResponse { query_version: 2, ..QueryResponse::default() };
-    let current = Step::Respond(current.encode_to_vec().leak());
-
-    for request in [
-        QueryRequest { sort: vec!["-/age".to_owned()], ..QueryRequest::default() },
-        QueryRequest { ignore_case: vec!["/name".to_owned()], ..QueryRequest::default() },
-        QueryRequest { index: "by-age".to_owned(), ..QueryRequest::default() },
-    ] {
-        let node = FakeNode::start(&[current, Step::Succeed, Step::Succeed]);
-        let client = client(&[&node.endpoint]);
-        client.query(request.clone()).await.expect("the node applies the option");
-
-        let failure = client.query(request).await.expect_err("the node is too old");
-        assert_eq!(failure.code, Code::FailedPrecondition);
-        assert!(failure.is_unsupported(), "{failure}");
-
-        client.query(QueryRequest::default()).await.expect("any node serves a plain query");
     }
 }
 

@@ -15,7 +15,7 @@ use crate::proto::v1::{
 
 fn start(script: &[Step]) -> Arc<FakeNode> {
     let node = FakeNode::start(script);
-    node.state.lock().ring = Some(GetRingResponse { cluster_version: 3, ..Default::default() });
+    node.state.lock().ring = Some(GetRingResponse::default());
     node
 }
 

@@ -1,6 +1,5 @@
 //! Tests the transport against fake nodes that fail, freeze and limit their connections.
 
-mod comments;
 mod fake;
 mod history;
 mod indexes;

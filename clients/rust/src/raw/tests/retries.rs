@@ -8,7 +8,7 @@ use tonic::Code;
 use super::fake::{FakeNode, Step, reserve_port};
 use super::{LONG, SHORT, client, eventually, get, put};
 use crate::proto::admin::StatusRequest;
-use crate::proto::v1::{DeleteRangeRequest, GetRingResponse, PutRequest};
+use crate::proto::v1::DeleteRangeRequest;
 
 #[tokio::test]
 async fn every_attempt_has_the_same_message_and_headers() {
@@ -138,18 +138,4 @@ async fn closing_leaves_only_a_write_in_flight_unknown() {
     assert_eq!(written.expect_err("closed").word(), "OUTCOME_UNKNOWN");
     assert_eq!(client.put(put("k")).await.expect_err("closed").word(), "CLIENT_CLOSED");
     eventually("the connection closes", async || node.connections() == 0).await;
-}
-
-#[tokio::test]
-async fn new_fields_are_sent_only_after_the_upgrade() {
-    let node = FakeNode::start(&[]);
-    let (client, leased) = (client(&[&node.endpoint]), PutRequest { lease: Some(1), ..put("k") });
-    let failure = client.with_timeout(SHORT * 2).put(leased.clone()).await.expect_err("too old");
-    assert!(failure.is_unsupported() && node.take("Put").is_empty(), "{failure}");
-    node.take("GetRing");
-    node.state.lock().ring = Some(GetRingResponse { cluster_version: 3, ..Default::default() });
-    for _ in 0..2 {
-        client.put(leased.clone()).await.expect("stored");
-    }
-    assert_eq!(node.take("GetRing").len(), 1);
 }

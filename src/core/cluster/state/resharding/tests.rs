@@ -76,16 +76,19 @@ fn stored_state_of_format_5_is_readable() {
 }
 
 #[test]
-fn version_4_keeps_its_encoding_and_version_5_waits_for_the_split() {
-    let mut state = ClusterState { version: 4, ..unsplit() };
-    assert!(request(&mut state, 9, None).is_err_and(|it| it.contains("cluster version 5")));
-
+fn split_of_an_older_cluster_continues_after_the_migration() {
+    let mut state = unsplit();
     begin(&mut state, SHARDS);
-    assert!(state.upgrade().is_err_and(|it| it.0.contains("being split")));
-    switch(&mut state);
-    state.claim_copy(1).expect("no split runs");
-    assert!(state.resharding.is_unused() && state.format == 1);
-    assert!(request(&mut state, 1, None).is_err_and(|it| it.contains("cluster version 5")));
+    let stopped = state.claim_split().expect("the split has begun");
+    // Cluster versions below 5 stored no resharding record.
+    let mut state = ClusterState { version: 4, resharding: Resharding::default(), ..state };
+
+    state.migrate();
+    let number = state.claim_attempt(&"n2".into(), 0).expect("the split runs");
+    state.end_split(stopped).expect_err("the attempt was fenced off");
+    state.end_split(number).expect("the latest attempt");
+    assert_eq!(state.switch_number(), number);
+    assert_eq!(ClusterState::from_json(&state.to_json()).as_ref(), Ok(&state));
 
     assert_eq!(state.upgrade(), Ok(NEWEST));
     begin(&mut state, 1);

@@ -50,18 +50,9 @@ fn impossible_requests_are_rejected() {
 
 #[test]
 fn custom_layout_excludes_older_releases() {
-    let mut state = ClusterState { version: 2, ..four_nodes() };
-    let reached = all(&state);
-    assert_rejected(&state, SplitRequest { shards: None, ..REQUEST }, "cluster version 3");
-    assert_rejected(&state, SplitRequest { key_groups: None, ..REQUEST }, "cluster version 3");
-    assert!(!state.lacks_split_preference(&"n1".into(), GROUPED));
-    assert!(!state.split_automatically(GROUPED, &reached));
-    assert!(state.split_automatically(DEFAULTS, &reached));
-    assert_eq!((state.format, state.version), (2, 2));
-
     let founders = vec![newcomer("n1"), JoiningNode { program: None, ..newcomer("n2") }];
     let mut state = ClusterState::found_split(founders, 3, LAYOUT, Settings::default());
-    let older = JoiningNode { program: Some(Release::this(Some(2))), ..newcomer("n2") };
+    let older = JoiningNode { program: Some(Release::unknown()), ..newcomer("n2") };
     state.admit(older).expect_err("n2 would ignore the key groups");
 }
 
@@ -95,7 +86,6 @@ fn cancellation_fences_the_split_and_resets_the_layout() {
     state.split_on_request(REQUEST, DEFAULTS, &reached).expect("begins");
     let attempt = state.claim_split().expect("the split has begun");
     let target = state.shards[0].clone();
-    ClusterState { version: 3, ..state.clone() }.cancel_split("why").expect_err("too old");
 
     assert_eq!(state.cancel_split("why"), Ok(true));
     let stored = String::from_utf8(state.to_json()).expect("JSON");

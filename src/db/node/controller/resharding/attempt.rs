@@ -1,7 +1,6 @@
 //! The coordinator's side of one attempt: prepares the shards, starts and monitors the copiers, and
 //! waits until the layout can switch.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,7 +19,7 @@ use super::messages::{
     CopyReport, Goal, LogCoverage, Request, Response, ResumableCopy, TargetsReport,
 };
 use super::progress::ReshardingPhase;
-use super::source_checks::{self, Verification};
+use super::source_checks;
 use super::survey::{self, Survey};
 use super::switch::Switch;
 use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
@@ -38,16 +37,11 @@ pub(super) struct Attempt<'a> {
     pub(super) node: &'a Node,
     pub(super) plan: Plan,
     pub(super) number: u64,
-    /// True if the cluster state names this node as the coordinator, which needs cluster version 5.
-    pub(super) is_recorded: bool,
-    /// How far apart the sources' origins were sampled. `None` below cluster version 3.
+    /// How far apart the sources' origins were sampled. `None` until the copy begins.
     pub(super) origin_spread: Option<Duration>,
     /// Set if a later attempt can resume the copy.
     pub(super) copy: Option<ResumableCopy>,
     pub(super) copier_nodes: Vec<NodeName>,
-    /// The node that copies each source, by position.
-    copiers: BTreeMap<u32, NodeName>,
-    verification: Verification,
     fastest_clock: Mutex<FastestClock>,
     /// The generation of the index catalog that the targets have received.
     catalog_generation: AtomicU64,
@@ -61,21 +55,16 @@ impl<'a> Attempt<'a> {
     /// Obtains the next attempt number, which fences off all earlier attempts.
     pub(super) async fn claim(node: &'a Node, plan: Plan, survey: &Survey) -> Result<Self> {
         let newest = survey.newest_number();
-        let claim = |state: &mut ClusterState| {
-            Ok((state.claim_attempt(node.name(), newest)?, state.copy_attempt().is_some()))
-        };
-        let (number, is_recorded) = plan.change(node, claim).await?;
+        let claim = |state: &mut ClusterState| state.claim_attempt(node.name(), newest);
+        let number = plan.change(node, claim).await?;
 
         Ok(Self {
             node,
             plan,
             number,
-            is_recorded,
             origin_spread: None,
             copy: None,
             copier_nodes: Vec::new(),
-            copiers: BTreeMap::new(),
-            verification: Verification::choose(node),
             fastest_clock: Mutex::default(),
             catalog_generation: AtomicU64::new(0),
             history_generation: AtomicU64::new(0),
@@ -105,7 +94,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Reopens the sources, and discards the rows of the targets.
-    pub(super) async fn reset(&self) -> Result<()> {
+    async fn reset(&self) -> Result<()> {
         self.step_sources(Split::Begin { attempt: self.number }).await?;
         self.send_catalog().await?;
         self.step_targets(Split::Receive { attempt: self.number }).await
@@ -116,25 +105,17 @@ impl<'a> Attempt<'a> {
         let Self { node, number: attempt, .. } = *self;
         self.reset().await?;
         Box::pin(source_checks::resolve_mismatches(node, self.plan)).await;
-        self.verification.warn_if_incomplete();
         let has_logs = self.continue_logs().await?;
 
         let survey = Survey::sample_clocks(node, self.plan, None).await?;
         *self.fastest_clock.lock() = FastestClock::starting_at(0);
-        if node.has_capability(Capability::SplitClock)
-            && !injected_bugs::is(Bug::RelativeExpiryAtSplit)
-        {
+        if !injected_bugs::is(Bug::RelativeExpiryAtSplit) {
             self.origin_spread = Some(survey.spread);
-        } else {
-            tracing::warn!(
-                "splitting a shard below cluster version 3: a key that expires during the split may reappear, because the time taken to copy the key extends its TTL"
-            );
         }
         self.align_clocks(0).await?;
 
         if has_logs
             && node.has_capability(Capability::ResumableCopies)
-            && self.verification != Verification::AfterScan
             && let Some(origin_spread) = self.origin_spread
         {
             let copy = ResumableCopy { number: attempt, origin_spread };
@@ -145,12 +126,9 @@ impl<'a> Attempt<'a> {
     }
 
     /// Prepares the change logs for readers that cross the switch. Returns false if a source has no
-    /// change log, and below cluster version 6.
+    /// change log.
     async fn continue_logs(&self) -> Result<bool> {
         let Self { node, plan, number: attempt, .. } = *self;
-        if !node.has_capability(Capability::RetiredLogs) {
-            return Ok(false);
-        }
 
         loop {
             match Survey::confirmed(node, plan).await?.log_coverage() {
@@ -185,13 +163,11 @@ impl<'a> Attempt<'a> {
             None => Box::pin(self.begin_copy()).await?,
         };
 
-        let verifies_chunks = self.verification == Verification::EachChunk;
+        let verifies_chunks = !injected_bugs::is(Bug::UnverifiedCopy);
         let mut starts = Vec::new();
         for (peer, assignment) in
             survey.assignments(self.origin_spread.is_some(), verifies_chunks, self.copy)
         {
-            self.copiers
-                .extend(assignment.origins.keys().map(|position| (*position, peer.clone())));
             self.copier_nodes.push(peer.clone());
             let request = Request::Start { attempt, assignment };
             starts.push(async move { rpc::call_with_retries(node, &peer, request).await });
@@ -204,9 +180,6 @@ impl<'a> Attempt<'a> {
         let mut switch = Switch::new(self);
         let copy = async {
             self.publish(self.reach(Goal::default()).await?);
-            if self.verification == Verification::AfterScan {
-                Box::pin(source_checks::check_copiers(self.node, self.plan, &self.copiers)).await?;
-            }
             switch.close_sources().await
         };
 
@@ -230,18 +203,12 @@ impl<'a> Attempt<'a> {
         result
     }
 
-    /// Resolves once this attempt can no longer succeed. An attempt that is not recorded ends with
-    /// this node's leadership, because the next leader starts its own.
+    /// Resolves once this attempt can no longer succeed.
     fn until_superseded(&self) -> impl Future<Output = Error> + use<'a> {
-        let Self { node, plan, number, is_recorded, .. } = *self;
+        let Self { node, plan, number, .. } = *self;
         async move {
-            while is_recorded || super::coordinator::leads_first_source(node, plan) {
-                let fenced = until_state(node, |state| !plan.runs_attempt(number, state));
-                if timeout(node.settings.heartbeat_interval, fenced).await.is_ok() {
-                    return superseded();
-                }
-            }
-            Error::new(Reason::NoLeader, "another node leads the shard now")
+            until_state(node, |state| !plan.runs_attempt(number, state)).await;
+            superseded()
         }
     }
 
@@ -395,9 +362,8 @@ impl<'a> Attempt<'a> {
     }
 
     async fn send_indexes(&self) -> Result<()> {
-        let state = self.node.meta().state().filter(|it| it.has_capability(Capability::Indexes));
         let source = super::coordinator::first_source(self.node, self.plan);
-        let of_state = state.map(|state| state.indexes().clone());
+        let of_state = self.node.meta().state().map(|state| state.indexes().clone());
         let of_source = source.and_then(|it| it.state().indexes()).map(|it| it.definitions());
 
         let sent = self.catalog_generation.load(Ordering::Relaxed);

@@ -28,9 +28,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// enough, because a disk may be full only briefly.
 const FULL_DISK_FAILURES_MAX: u32 = 2;
 
-/// The pause after giving up below cluster version 4, where a split cannot be cancelled.
-const FULL_DISK_PAUSE: Duration = Duration::from_hours(1);
-
 /// Coordinates each resharding for which this node is responsible.
 pub(super) async fn run(node: &Node) {
     loop {
@@ -212,22 +209,11 @@ impl Coordinator<'_> {
     /// Frees the space of the copies, and stops filling the disks.
     async fn give_up(&self) -> Result<()> {
         let Self { node, plan, .. } = *self;
-        let can_cancel = || node.has_capability(Capability::SplitCancellation);
-        if can_cancel() {
-            tracing::error!(
-                "cancelling the split because a disk is full; free disk space, then run `kvstore cluster split`"
-            );
-            let cancel = |state: &mut ClusterState| state.cancel_split("a disk was full");
-            return plan.change(node, cancel).await.map(drop);
-        }
-
-        let survey = Survey::confirmed(node, plan).await?;
-        Attempt::claim(node, plan, &survey).await?.reset().await?;
         tracing::error!(
-            "discarded the split's copies because a disk is full; retrying in {FULL_DISK_PAUSE:?}, or after `kvstore cluster upgrade`"
+            "cancelling the split because a disk is full; free disk space, then run `kvstore cluster split`"
         );
-        self.wait_while_open(FULL_DISK_PAUSE, || !can_cancel()).await;
-        Ok(())
+        let cancel = |state: &mut ClusterState| state.cancel_split("a disk was full");
+        plan.change(node, cancel).await.map(drop)
     }
 
     /// True if the source is closed until the next attempt, because no watchdog acts without a claim.

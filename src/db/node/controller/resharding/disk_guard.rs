@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, ClusterState, VersionGate as _};
+use kvstore_core::cluster::ClusterState;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Plan, until_state};
@@ -23,11 +23,10 @@ const SHORTAGE_MAX: Duration = Duration::from_secs(5);
 /// How long the change logs stay exempt from trimming while a cancelled copy is being erased.
 const ERASURE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Guards the disk during each resharding that can be cancelled.
+/// Guards the disk during each resharding.
 pub(super) async fn run(node: &Node) {
     let guarded = |state: &ClusterState| {
-        let is_enabled = state.has_capability(Capability::SplitCancellation)
-            && !injected_bugs::is(Bug::CopyTakesClientSpace);
+        let is_enabled = !injected_bugs::is(Bug::CopyTakesClientSpace);
         Plan::of(state).filter(|plan| is_enabled && holds_target(node, *plan, state))
     };
 

@@ -1,4 +1,4 @@
-//! Collects the change log positions for the switch record, from cluster version 6.
+//! Collects the change log positions for the switch record.
 //!
 //! A continuous log does not grow while its shard is receiving or closed. The targets therefore report
 //! before writes pause, and the sources respond to a long poll that travels beside `Split::Close`, so
@@ -10,9 +10,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use kvstore_core::cluster::{
-    Capability, ChangePosition, NodeName, ShardGroups, SwitchRecord, VersionGate as _,
-};
+use kvstore_core::cluster::{ChangePosition, NodeName, ShardGroups, SwitchRecord};
 use kvstore_core::error::{Error, Reason, Result};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -51,8 +49,7 @@ pub(super) async fn collect(
     groups: ShardGroups,
     stage: LogStage,
 ) -> Result<LogReports> {
-    let state = node.meta().state().filter(|it| it.has_capability(Capability::RetiredLogs));
-    let Some(state) = state else { return Ok(None) };
+    let Some(state) = node.meta().state() else { return Ok(None) };
 
     let settings = &node.settings;
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! The peer messages of resharding, which nodes send from cluster version 5.
+//! The peer messages of resharding.
 //!
 //! Every request is idempotent, and may arrive late.
 
@@ -34,7 +34,7 @@ pub(super) enum Request {
     Poll { attempt: u64, elapsed_ms: u64 },
     /// Reports on the copiers once they have reached `goal`, or after an election timeout.
     Reach { attempt: u64, goal: Goal },
-    /// Reports on the change logs of the replicas that reach `stage`. Needs cluster version 6.
+    /// Reports on the change logs of the replicas that reach `stage`.
     Logs { stage: LogStage, only_leaders: bool },
     /// Stops the copiers.
     Stop { attempt: u64 },
@@ -72,12 +72,12 @@ pub(super) enum Response {
 pub(super) struct Assignment {
     /// The node's process, so that a restarted node does not start the copiers again.
     pub(super) process: String,
-    /// The origin of each source by position, in milliseconds. `None` below cluster version 3.
+    /// The origin of each source by position, in milliseconds. `None` only with an injected bug.
     pub(super) origins: BTreeMap<u32, Option<u64>>,
     /// The node's [`SourceReport::steady_ms`] when it sampled the origins.
     #[serde(default)]
     pub(super) steady_ms: u64,
-    /// True if the copiers must verify each chunk, which needs cluster version 6.
+    /// True if the copiers must verify each chunk.
     #[serde(default)]
     pub(super) verifies_chunks: bool,
     /// Set if the copiers store checkpoints. They resume the copy if an earlier attempt began it.
@@ -88,7 +88,7 @@ pub(super) struct Assignment {
     pub(super) elapsed_ms: [u64; 2],
 }
 
-/// A copy that can outlive its attempt, which needs cluster version 6 and change logs.
+/// A copy that can outlive its attempt, which needs cluster version 8 and change logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ResumableCopy {
     /// The attempt that began the copy.

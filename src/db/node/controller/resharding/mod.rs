@@ -101,7 +101,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if the layout has already switched or the cluster version is too old.
+    /// FAILED_PRECONDITION if the layout has already switched.
     pub async fn cancel_split(&self) -> Result<bool> {
         self.meta().change(|state| state.cancel_split("an operator requested it")).await
     }

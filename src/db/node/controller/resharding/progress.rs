@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// Queries the coordinator for the progress. Returns `None` if no resharding runs or no
-    /// coordinator responds, and below cluster version 5 on all nodes but the coordinator.
+    /// coordinator responds.
     pub async fn resharding_progress(&self) -> Option<ReshardingProgress> {
         let state = self.meta.state().filter(|state| state.is_splitting())?;
         if let Some(progress) = self.coordinated_resharding() {

@@ -1,10 +1,9 @@
-//! Sends and dispatches the requests in `messages`. A request to this node is a local call, so a
-//! split of the initial shard needs no peer that knows the protocol.
+//! Sends and dispatches the requests in `messages`. A request to this node is a local call.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_core::cluster::{Capability, NodeName, VersionGate as _};
+use kvstore_core::cluster::NodeName;
 use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep};
 
@@ -74,9 +73,6 @@ fn failed(error: &Error) -> Response {
 pub(super) async fn call(node: &Node, peer: &NodeName, request: Request) -> Option<Response> {
     if peer == node.name() {
         return Some(Box::pin(handle(node, request)).await);
-    }
-    if !node.has_capability(Capability::Resharding) {
-        return None;
     }
 
     let route = node.meta().route();

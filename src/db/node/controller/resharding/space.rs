@@ -1,13 +1,11 @@
 //! Checks that every node has disk space for a resharding, during which the data is stored twice.
-//!
-//! Below cluster version 4, peers do not know the request, so a node can check only its own disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kvstore_core::cluster::{Capability, ClusterState, NodeName, VersionGate as _};
+use kvstore_core::cluster::{ClusterState, NodeName};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use serde::{Deserialize, Serialize};
@@ -88,13 +86,7 @@ impl Node {
     }
 
     async fn space_reports(&self, state: &ClusterState) -> SpaceReports {
-        let asks_peers = state.has_capability(Capability::SplitCancellation);
-        let nodes: Vec<_> = state
-            .members
-            .keys()
-            .filter(|node| asks_peers || *node == self.name())
-            .cloned()
-            .collect();
+        let nodes: Vec<_> = state.members.keys().cloned().collect();
 
         let reports = join_all(nodes.iter().map(|node| self.space_report_of(node))).await;
         nodes.into_iter().zip(reports).collect()

@@ -6,13 +6,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use kvstore_core::cluster::{
-    Capability, ClusterState, NodeName, ShardGroups, VersionGate as _, list,
-};
+use kvstore_core::cluster::{ClusterState, NodeName, ShardGroups, list};
 use tokio::time::{Instant, sleep};
 
 use super::progress::{ReshardingPhase, ReshardingProgress};
-use super::{Plan, coordinator, survey, until_state};
+use super::{Plan, survey, until_state};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::state_machine::indexes::ShardIndex;
@@ -68,13 +66,6 @@ async fn sample(node: &Node, plan: Plan) {
             // At a low rate, a copier waits for minutes after a large value.
             progressed_at = Instant::now();
             limit = STALLED_AFTER + node.resharder.time_to_move(bytes.min(THROTTLED_BYTES_MAX));
-        }
-
-        // Below cluster version 5, only the coordinator knows the progress.
-        if !state.has_capability(Capability::Resharding)
-            && !coordinator::leads_first_source(node, plan)
-        {
-            progressed_at = Instant::now();
         }
 
         let duration = progressed_at.elapsed();

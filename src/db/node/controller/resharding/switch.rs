@@ -244,14 +244,9 @@ impl<'a> Switch<'a> {
         &self,
         transition: impl Fn(&mut ClusterState) -> Result<T, TransitionError>,
     ) -> Result<T> {
-        let Attempt { node, plan, number, is_recorded, .. } = *self.attempt;
+        let Attempt { node, plan, number, .. } = *self.attempt;
         let checked = |state: &mut ClusterState| {
-            let is_latest = if is_recorded {
-                state.copy_attempt() == Some((number, node.name()))
-            } else {
-                state.switch_number() == self.number
-            };
-            if !is_latest {
+            if state.copy_attempt() != Some((number, node.name())) {
                 return Err(TransitionError("a later attempt has begun".to_owned()));
             }
             transition(state)

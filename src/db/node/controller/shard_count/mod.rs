@@ -182,7 +182,7 @@ impl Node {
     pub async fn complete_split_request(&self, request: SplitRequest) -> SplitRequest {
         let is_open = |state: &ClusterState| request.shards.is_none() && state.awaits_split();
         let Some(state) = self.meta.state().filter(|state| is_open(state)) else { return request };
-        let adaptive = self.split_policy().adaptive_in(&state);
+        let adaptive = self.split_policy().adaptive;
         let Some(adaptive) = adaptive.filter(|_| state.has_version()) else { return request };
 
         // Requests that were classified by another rule say nothing about the requested layout.
@@ -203,7 +203,7 @@ impl Node {
     /// node does not respond, because the other nodes' requests are not representative.
     pub async fn shard_recommendation(&self) -> Option<Recommendation> {
         let state = self.meta.state()?;
-        let adaptive = self.split_policy().adaptive_in(&state)?;
+        let adaptive = self.split_policy().adaptive?;
         if !state.has_version() || state.is_splitting() || state.is_etcd_mode() {
             return None;
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kvstore_core::cluster::{Capability, Settings};
+use kvstore_core::cluster::Settings;
 
 use super::cost_model::Utilization;
 use super::workload::WorkloadReport;
@@ -55,8 +55,7 @@ struct Case {
 impl Case {
     fn unsplit(nodes: u32) -> Self {
         let founders = (0..nodes).map(|number| newcomer(&name(number))).collect();
-        let mut state = ClusterState::found_whole(founders, 16, Settings::default());
-        state.version = Capability::Resharding.since();
+        let state = ClusterState::found_whole(founders, 16, Settings::default());
         Self { state, report: idle(), proposal: None }
     }
 

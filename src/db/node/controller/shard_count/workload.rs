@@ -1,7 +1,6 @@
 //! Measures a node's load, requests and shard sizes, and collects these reports from all nodes.
 //!
-//! The request needs cluster version 5. The measurements are only in memory, so a restarted node
-//! counts as having been idle.
+//! The measurements are only in memory, so a restarted node counts as having been idle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};

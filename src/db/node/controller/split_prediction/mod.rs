@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use kvstore_core::cluster::{
-    Capability, ClusterState, NodeName, ShardLayout, SplitRequest, VersionGate as _,
-};
+use kvstore_core::cluster::{ClusterState, NodeName, ShardLayout, SplitRequest};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::SHARDS_MAX;
 use kvstore_storage::engine::{Direction, KeyRange};
@@ -187,13 +185,6 @@ impl Node {
     ) -> Result<SplitPrediction> {
         if holder == *self.name() {
             return self.predict_locally(request).await;
-        }
-        if !self.has_capability(Capability::SplitPostponement) {
-            let message = format!(
-                "below cluster version {}, only a node that stores the keys can predict the shard sizes; send the request to node {holder}",
-                Capability::SplitPostponement.since()
-            );
-            return Err(Error::new(Reason::FailedPrecondition, message));
         }
 
         let prediction = RPC.call(self, &holder, &request, RESPONSE_TIMEOUT).await.flatten();

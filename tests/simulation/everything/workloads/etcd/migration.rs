@@ -30,7 +30,7 @@ pub(super) async fn migrate(client: &Client<'_>, history: &History) -> Check {
 
     let attempt =
         async || client.call(async |at, _| load(&at.agent, history, base, last).await).await;
-    let Some(run) = client.until_ok("the migration", attempt).await? else { return Ok(()) };
+    let run = client.until_ok("the migration", attempt).await?;
     let finish = async || {
         client
             .call(async |at, _| at.agent.finish_migration(run, last.cast_unsigned(), false).await)
@@ -48,12 +48,8 @@ pub(super) async fn migrate(client: &Client<'_>, history: &History) -> Check {
     Ok(())
 }
 
-/// Loads the keys at `base` and the later revisions. Returns `None` before cluster version 5.
-async fn load(agent: &Agent, history: &History, base: i64, last: i64) -> Result<Option<u64>> {
-    if !agent.etcd_target().await?.is_some_and(|target| target.can_replay) {
-        return Ok(None);
-    }
-
+/// Loads the keys at `base` and the later revisions.
+async fn load(agent: &Agent, history: &History, base: i64, last: i64) -> Result<u64> {
     let run = agent.begin_load(0).await?.run;
     let records = history.states.borrow()[index(base)].values().map(record).collect();
     agent.load_etcd(run, 0, records, Vec::new()).await?;
@@ -64,7 +60,7 @@ async fn load(agent: &Agent, history: &History, base: i64, last: i64) -> Result<
         let writes: Vec<_> = changes.map(write).collect();
         agent.replay_etcd(run, number, &writes, u64::MAX).await?;
     }
-    Ok(Some(run))
+    Ok(run)
 }
 
 fn write(change: &KeyValue) -> ReplayedWrite {

@@ -23,10 +23,7 @@ pub(super) struct Index {
 pub(super) const PERMANENT: Index =
     Index { name: "by-n", prefix: PREFIX, fields: &["/n"], segments: 0, scopes: &[PREFIX] };
 
-/// The number of leading [`INDEXES`] that cluster version 4 supports.
-pub(super) const PLAIN_INDEXES: usize = 4;
-
-/// The number of leading [`INDEXES`] that cluster version 5 supports.
+/// The number of leading [`INDEXES`] without patterns and times.
 pub(super) const PREFIX_INDEXES: usize = 7;
 
 /// All indexes: a simple one, a compound one, a partitioned one, one on part of the keys, and then

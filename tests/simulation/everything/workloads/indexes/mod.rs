@@ -19,13 +19,12 @@ mod writes;
 use std::cell::Cell;
 
 use futures::future::join;
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::error::{Error, Reason};
 use kvstore_db::injected_bugs;
 use kvstore_db::router::ScanReport;
 use kvstore_net::proto::v1::{Consistency, ListIndexesRequest};
 
-use self::catalog::{INDEXES, Index, PERMANENT, PLAIN_INDEXES, PREFIX_INDEXES, await_ready};
+use self::catalog::{INDEXES, Index, PERMANENT, PREFIX_INDEXES, await_ready};
 use self::model::{Membership, Search, overflowing_tags};
 use self::snapshot::ScannedSnapshot;
 use self::writes::{OWNED_PREFIX, owned_keys, random_batch, shared_keys};
@@ -51,69 +50,23 @@ pub(super) struct Indexes {
     ready: Cell<Option<Moment>>,
 }
 
-fn is_supported(client: &Client<'_>) -> bool {
-    client.deployment.cluster.state().is_some_and(|state| state.has_capability(Capability::Indexes))
-}
-
-/// True if the cluster version allows field expressions and query options.
-fn has_options(client: &Client<'_>) -> bool {
-    let state = client.deployment.cluster.state();
-    state.is_some_and(|state| state.has_capability(Capability::FieldExpressions))
-}
-
 /// True if the workload uses patterns, times, `contains_any` and totals. With an injected bug it does
 /// not, because the seeds that find those bugs depend on the sequence of random numbers.
-fn uses_version_6(client: &Client<'_>) -> bool {
-    let state = client.deployment.cluster.state();
-    !injected_bugs::is_any() && state.is_some_and(|it| it.has_capability(Capability::Aggregates))
+fn uses_all_features() -> bool {
+    !injected_bugs::is_any()
 }
 
-/// Returns the indexes that the cluster version allows.
-fn allowed_indexes(client: &Client<'_>) -> &'static [Index] {
-    if uses_version_6(client) {
-        &INDEXES
-    } else if has_options(client) {
-        &INDEXES[..PREFIX_INDEXES]
-    } else {
-        &INDEXES[..PLAIN_INDEXES]
-    }
+/// Returns the indexes that the workload uses.
+fn used_indexes() -> &'static [Index] {
+    if uses_all_features() { &INDEXES } else { &INDEXES[..PREFIX_INDEXES] }
 }
 
 fn random_search(client: &Client<'_>, index: &Index, is_ordered: bool) -> Search {
-    let mut search = Search::random(client.world, index, is_ordered, has_options(client));
-    if uses_version_6(client) {
+    let mut search = Search::random(client.world, index, is_ordered);
+    if uses_all_features() {
         search.add_alternative_elements(client.world);
     }
     search
-}
-
-/// Checks that a field expression or a query option is rejected before the upgrade.
-async fn check_options_are_rejected(client: &Client<'_>) -> Check {
-    let world = client.world;
-    let mut search = Search { sort: vec![(PERMANENT.fields[0], false)], ..Search::all(PREFIX) };
-    match world.random(0..3) {
-        0 => search.sort[0].1 = true,
-        1 => search.ignore_case.push(PERMANENT.fields[0]),
-        _ => search.index = Some(PERMANENT.name),
-    }
-
-    let index = world.pick(&INDEXES[PLAIN_INDEXES..PREFIX_INDEXES]);
-    let created = client.send(index.create_request()).await.map(drop);
-    let queried = calls::count(client, &search, Consistency::Linearizable).await.map(drop);
-
-    let cluster = &client.deployment.cluster;
-    let needed = Capability::FieldExpressions.since();
-    let is_old = |node| cluster.newcomer(node).program.is_some_and(|it| it.newest < needed);
-    match created.or(queried) {
-        Ok(()) if (0..cluster.shape.nodes()).all(is_old) => {
-            return Err(format!("{index:?} or {search:?} is accepted before the upgrade"));
-        }
-        Err(error) if error.reason() == Reason::FailedPrecondition => {
-            world.count("index: options rejected at version 4");
-        }
-        _ => {}
-    }
-    Ok(())
 }
 
 /// True if `error` is the rejection of a query that has the metadata entry `name`.
@@ -152,7 +105,7 @@ async fn check_ready(client: &Client<'_>, indexes: &[Index]) -> Check {
     let world = client.world;
     let mut searches = Vec::new();
     for index in indexes {
-        let name = has_options(client).then_some(index.name);
+        let name = Some(index.name);
         searches.push(Search { index: name, ..random_search(client, index, false) });
         searches.push(random_search(client, index, true));
         if index.fields[0].contains("each") {
@@ -237,7 +190,7 @@ impl Indexes {
 
         let has_intents = snapshot.has_intents(client);
         for number in 0..QUERIES_PER_SNAPSHOT {
-            let index = if number == 0 { first } else { world.pick(allowed_indexes(client)) };
+            let index = if number == 0 { first } else { world.pick(used_indexes()) };
             let mut search = random_search(client, &index, number == 0 || world.one_in(3));
 
             let mut result = snapshot.query(client, &search).await;
@@ -259,9 +212,6 @@ impl Indexes {
             if has_intents && !report.indexes.is_empty() {
                 world.count("index: query with intents");
             }
-            if !has_options(client) {
-                world.count("index: query at version 4");
-            }
 
             if world.one_in(2)
                 && let Ok(count) = snapshot.count(client, &search).await
@@ -281,13 +231,13 @@ impl Indexes {
         let world = client.world;
         writes::write_owned(client).await?;
 
-        let index = if world.one_in(2) { PERMANENT } else { world.pick(allowed_indexes(client)) };
+        let index = if world.one_in(2) { PERMANENT } else { world.pick(used_indexes()) };
         let mut search = random_search(client, &index, !world.one_in(3));
         let level = if world.one_in(5) { Consistency::Snapshot } else { Consistency::Linearizable };
         let owned = owned_keys();
         let sent = world.now();
 
-        if uses_version_6(client) && world.one_in(5) {
+        if uses_all_features() && world.one_in(5) {
             let filter = if world.one_in(2) {
                 Search::all(PREFIX)
             } else {
@@ -354,11 +304,7 @@ impl Indexes {
             });
         }
 
-        if !has_options(client) && world.one_in(3) {
-            Box::pin(check_options_are_rejected(client)).await?;
-        }
-
-        let index = world.pick(&allowed_indexes(client)[1..]);
+        let index = world.pick(&used_indexes()[1..]);
         if find(&index).is_none() {
             if client.send(index.create_request()).await.is_ok() {
                 world.count("index: created");
@@ -378,11 +324,6 @@ impl Workload for Indexes {
     fn profile(&self) -> Profile {
         let required = &["index: ordered query", "index: query after a write"];
         Profile { clients: 4, think_ms: 1_500, required }
-    }
-
-    /// The simulation skips version 3, so a cluster with this capability has indexes too.
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
@@ -405,18 +346,13 @@ impl Workload for Indexes {
 
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            if !is_supported(client) {
-                return Ok(());
-            }
-
             // Random queries rarely depend on an overflow entry.
             let mut batch = random_batch(client.world, &[]);
             let document = format!(r#"{{"tags":{}}}"#, overflowing_tags());
             batch.entries.extend([(owned_keys().remove(0), document)]);
             client.send_until_ok(batch).await?;
 
-            let count = if uses_version_6(client) { INDEXES.len() } else { PREFIX_INDEXES };
-            for index in &INDEXES[..count] {
+            for index in used_indexes() {
                 client.send_until_ok(index.create_request()).await?;
             }
             check_ready(client, &await_ready(client).await?).await?;

@@ -140,14 +140,8 @@ impl Search {
         }
     }
 
-    /// Returns a random query that `index` can serve. Unless `has_options`, it is a query that the
-    /// index serves at cluster version 4.
-    pub(super) fn random(
-        world: &World,
-        index: &Index,
-        is_ordered: bool,
-        has_options: bool,
-    ) -> Self {
+    /// Returns a random query that `index` can serve.
+    pub(super) fn random(world: &World, index: &Index, is_ordered: bool) -> Self {
         let mut search = Self::all(world.pick(index.scopes));
         search.reverse = world.one_in(2);
         if search.prefix != "index/b/" && world.one_in(5) {
@@ -158,28 +152,27 @@ impl Search {
         let count = index.fields.len();
         let fewest = usize::from(index.fields[0].contains("each"));
         let most = count - usize::from(is_ordered && fewest < count);
-        let tested =
-            if has_options && world.one_in(2) { world.random(fewest..=most) } else { most };
+        let tested = if world.one_in(2) { world.random(fewest..=most) } else { most };
 
         let (leading, rest) = index.fields.split_at(tested);
         for field in leading {
-            search.add_lookup(world, field, has_options);
+            search.add_lookup(world, field);
         }
         if is_ordered {
-            search.add_ordering(world, rest, has_options);
+            search.add_ordering(world, rest);
         } else if let Some(field) = rest.first().filter(|_| tested == 0 || world.one_in(2)) {
             let pointer = search.use_field(field);
             search.tests.push((pointer, world.pick(&BOUNDS), random_value(world, pointer)));
         }
 
         match world.random(0..8) {
-            0 => search.add_lookup(world, "each(/tags)", has_options),
+            0 => search.add_lookup(world, "each(/tags)"),
             1 => search.memberships.push(random_set(world, "/kind")),
             _ => {}
         }
 
         // The documents are so few that the planner would rarely choose some indexes.
-        search.index = (has_options && world.one_in(2)).then_some(index.name);
+        search.index = world.one_in(2).then_some(index.name);
         search
     }
 
@@ -208,22 +201,22 @@ impl Search {
     }
 
     /// Limits the field `expression` to one or two values.
-    fn add_lookup(&mut self, world: &World, expression: &'static str, has_options: bool) {
+    fn add_lookup(&mut self, world: &World, expression: &'static str) {
         let pointer = self.use_field(expression);
         match world.random(0..8) {
             _ if expression.contains("each") => {
                 self.memberships
                     .push(Membership::Contains(pointer, random_value(world, "/tags/0")));
             }
-            0 if has_options => self.tests.push((pointer, Test::Missing, String::new())),
-            1 | 2 if has_options => self.memberships.push(random_set(world, pointer)),
+            0 => self.tests.push((pointer, Test::Missing, String::new())),
+            1 | 2 => self.memberships.push(random_set(world, pointer)),
             _ => self.tests.push((pointer, Test::Equal, random_value(world, pointer))),
         }
     }
 
     /// Orders by `fields` or by their opposite, with random bounds.
-    fn add_ordering(&mut self, world: &World, fields: &[&'static str], has_options: bool) {
-        let is_flipped = has_options && world.one_in(3);
+    fn add_ordering(&mut self, world: &World, fields: &[&'static str]) {
+        let is_flipped = world.one_in(3);
         for field in fields {
             let pointer = self.use_field(field);
             self.sort.push((pointer, field.starts_with('-') != is_flipped));

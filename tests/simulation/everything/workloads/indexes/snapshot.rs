@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::super::super::client::Client;
 use super::super::super::world::Entries;
 use super::model::{Documents, Membership, Search};
-use super::{PAGES_MAX, PREFIX, has_options};
+use super::{PAGES_MAX, PREFIX};
 
 /// A snapshot of all shards, with the result of a plain scan of the workload's keys.
 pub(super) struct ScannedSnapshot {
@@ -114,8 +114,7 @@ fn query(client: &Client<'_>, search: &Search, is_count: bool) -> Result<Query> 
     let world = client.world;
     let mut selection = selection(search);
     selection.is_count = is_count;
-    selection.has_options = has_options(client);
-    selection.may_tally = is_count && selection.has_options;
+    selection.may_tally = is_count;
     if world.one_in(4) {
         selection.rows_max = world.random(2..8);
     }

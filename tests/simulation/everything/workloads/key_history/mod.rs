@@ -9,7 +9,6 @@ mod writes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason};
 use kvstore_net::proto::v1::{
     DisableHistoryRequest, EnableHistoryRequest, HistoryOperation, KeyVersion,
@@ -214,10 +213,6 @@ impl KeyHistory {
 impl Workload for KeyHistory {
     fn profile(&self) -> Profile {
         self.profile
-    }
-
-    fn capability(&self) -> Option<Capability> {
-        Some(Capability::KeyHistory)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -70,7 +70,7 @@ impl KeyModel {
 
     /// Checks that `stored` is the history after the first `count` changes.
     fn check_prefix(&self, count: usize, is_purged: bool, stored: &[KeyVersion]) -> Check {
-        // From cluster version 7, a purge also deletes the removal of a deleted key.
+        // A purge also deletes the removal of a deleted key.
         if is_purged && stored.is_empty() && self.value().is_none() {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! The peer messages with which a copier compares its rows, from cluster version 6.
+//! The peer messages with which a copier compares its rows.
 //!
 //! Any change to the hashes needs a new cluster version.
 

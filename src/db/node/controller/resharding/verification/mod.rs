@@ -1,5 +1,5 @@
 //! Verifies each chunk with a quorum digest read, so that a corrupt replica cannot pass its rows on to
-//! all replicas of the targets. Needs cluster version 6.
+//! all replicas of the targets.
 //!
 //! The copier hashes the very bytes that it copies. The source's other voters, the **witnesses**, hash
 //! the same keys. Unlike in a consistency check, the replicas do not read at one log index: a witness
