@@ -66,7 +66,7 @@ const BYPASSES_ENCRYPTION: [&str; 6] = [
 ];
 
 /// The paths in `src/` that may bypass it.
-const MAY_BYPASS_ENCRYPTION: [&str; 14] = [
+const MAY_BYPASS_ENCRYPTION: [&str; 15] = [
     // The file systems and the encryption themselves.
     "storage/",
     "encryption/",
@@ -78,6 +78,7 @@ const MAY_BYPASS_ENCRYPTION: [&str; 14] = [
     "api/connections/tls/saved_state.rs",
     "server/full_disk.rs",
     "server/etcd.rs",
+    "server/migration.rs",
     "server/secret_file.rs",
     // These write the user's own input or export, and logs.
     "bench/",

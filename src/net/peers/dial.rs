@@ -333,6 +333,7 @@ async fn handshake(
 ) -> Result<Peer, DialError> {
     let standing = local.standing();
     let calling = ClientHandshake::new(&local.who, &standing, node).in_mode(local.etcd_mode());
+    let calling = calling.asking_version(local.asks_version());
     let calling = if secured.is_some() { calling.over_tls() } else { calling };
     let secret = &local.secrets(secured).swap_remove(0);
     let request = |step| HandshakeRequest { step: Some(step) };

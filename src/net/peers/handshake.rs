@@ -25,8 +25,8 @@
 //!   the meantime.
 //! * Initial members must agree on etcd mode, and a node that requires the mode cannot join an
 //!   ordinary cluster (`etcd_mode`).
-//! * Both sides state the oldest cluster version at which they serve. Releases before 0.8.0 do not,
-//!   and a node rejects them during a migration (`LocalPeer::check_release`).
+//! * During a migration, a node asks for the oldest cluster version at which its peer serves. Releases
+//!   before 0.8.0 do not answer, and are rejected (`LocalPeer::check_release`).
 //! * Over TLS, the proofs also cover the channel binding key, which only the two endpoints
 //!   know. A man in the middle therefore cannot authenticate to either side.
 //! * Without TLS, the secret keeps unauthorized nodes out, but does not protect against an
@@ -191,7 +191,8 @@ pub(super) struct Peer {
     /// How long the client may use a stream before it must open a new stream; `None` means no
     /// limit.
     pub(super) stream_age: Option<Duration>,
-    /// The oldest cluster version at which the server's release serves, or 0 before release 0.8.0.
+    /// The oldest cluster version at which the server's release serves. 0 before release 0.8.0, or
+    /// if the client has not asked.
     pub(super) oldest_version: u32,
 }
 
@@ -210,7 +211,6 @@ impl ClientHandshake {
             to: to.map_or_default(|to| to.0.clone()),
             nonce: random_bytes(),
             shards: who.shards,
-            oldest_version: OLDEST_VERSION,
             ..Hello::default()
         };
         match standing {
@@ -232,6 +232,12 @@ impl ClientHandshake {
         self
     }
 
+    /// Sets whether the server must state its oldest cluster version.
+    pub(super) fn asking_version(mut self, asks: bool) -> Self {
+        self.hello.asks_version = asks;
+        self
+    }
+
     pub(super) fn hello(&self) -> Hello {
         self::hello::outgoing(self.hello.clone())
     }
@@ -246,7 +252,8 @@ impl ClientHandshake {
             return Err(PeerRejection::malformed("the challenge"));
         }
         let proof = secret.caller(&self.hello, challenge).finalize().into_bytes();
-        Ok(Proof { proof: Bytes::copy_from_slice(&proof) })
+        let oldest_version = if challenge.asks_version { OLDEST_VERSION } else { 0 };
+        Ok(Proof { proof: Bytes::copy_from_slice(&proof), oldest_version })
     }
 
     /// Verifies the welcome, which is the server's last handshake message: the server must know the
@@ -358,7 +365,7 @@ impl ServerHandshake {
             }
             Claims::Forming(members)
         };
-        let challenge = Challenge { nonce: random_bytes() };
+        let challenge = Challenge { nonce: random_bytes(), asks_version: false };
         Ok(Self { hello, challenge, node, incarnation, claims })
     }
 
@@ -430,11 +437,6 @@ impl ServerHandshake {
         ))
     }
 
-    /// Returns the oldest cluster version at which the client's release serves, or 0 before 0.8.0.
-    pub(super) const fn oldest_version(&self) -> u32 {
-        self.hello.oldest_version
-    }
-
     /// Returns the role that the client claims.
     pub(super) const fn claim(&self) -> Claim {
         match self.claims {
@@ -484,7 +486,7 @@ impl ServerHandshake {
             stream_age_ms: age,
             proof: Bytes::new(),
             revision,
-            oldest_version: OLDEST_VERSION,
+            oldest_version: if self.hello.asks_version { OLDEST_VERSION } else { 0 },
         };
         let proof = secret.callee(&self.hello, &self.challenge, &welcome).finalize();
         welcome.proof = Bytes::copy_from_slice(&proof.into_bytes());

@@ -12,6 +12,7 @@
 //!
 //! As with `form`, the result must be durable before it is passed to [`LocalPeer::set_formed`].
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvstore_core::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
@@ -160,6 +161,7 @@ pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> 
 /// Returns the name of the member at `endpoint` if it runs a release before 0.8.0. `local` must not
 /// reject such releases.
 pub async fn older_node_at(local: &LocalPeer, endpoint: &Endpoint) -> Option<NodeName> {
+    local.surveys_releases.store(true, Ordering::Release);
     let peer = dial(local, None, endpoint).await.ok()?.peer;
     (peer.oldest_version == 0).then_some(peer.node)
 }

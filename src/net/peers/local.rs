@@ -91,6 +91,8 @@ pub struct LocalPeer {
     plaintext_secrets: Mutex<Vec<Secret>>,
     /// True if peers must run release 0.8.0 or later.
     rejects_older_releases: AtomicBool,
+    /// True if this node dials only to find older releases.
+    pub(super) surveys_releases: AtomicBool,
     /// If set, the reason why this node does not admit joining nodes.
     pub(super) closed: Option<String>,
     /// Notified when a peer opens a stream to this node.
@@ -130,6 +132,7 @@ impl LocalPeer {
             who,
             plaintext_secrets: Mutex::new(vec![secret]),
             rejects_older_releases: AtomicBool::new(false),
+            surveys_releases: AtomicBool::new(false),
             closed,
             peer_connected: Notify::new(),
             crash_detector: Arc::default(),
@@ -198,6 +201,13 @@ impl LocalPeer {
     /// while a member may still run one of those.
     pub fn reject_older_releases(&self, rejects: bool) {
         self.rejects_older_releases.store(rejects, Ordering::Release);
+    }
+
+    /// True if handshakes ask for the peer's oldest cluster version. Otherwise they have the same bytes
+    /// as those of release 0.7.0.
+    pub(super) fn asks_version(&self) -> bool {
+        self.rejects_older_releases.load(Ordering::Acquire)
+            || self.surveys_releases.load(Ordering::Acquire)
     }
 
     /// Checks the `oldest_version` that the authenticated `node` has stated in its handshake.

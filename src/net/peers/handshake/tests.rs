@@ -177,7 +177,7 @@ proptest! {
         let calling = ClientHandshake::new(&who("n1", 1), &formed(), Some(&"n2".into()));
         let hello = Hello { node, cluster: cluster.into(), members, ..calling.hello() };
         if let Ok(called) = ServerHandshake::new(hello, false) {
-            let proof = Proof { proof: bytes.into() };
+            let proof = Proof { proof: bytes.into(), oldest_version: 0 };
             let refused = called.check(&Secret::new("s"), &who("n2", 2), &formed(), &proof);
             prop_assert_eq!(refused, Err(secrets_differ()));
         }

@@ -110,7 +110,8 @@ impl Handshake {
         match (step.and_then(|request| request.step), self.called.take()) {
             (Some(handshake_request::Step::Hello(hello)), None) => {
                 let called = ServerHandshake::new(hello, self.secured.is_some())?;
-                let challenge = called.challenge();
+                let mut challenge = called.challenge();
+                challenge.asks_version = self.service.local.asks_version();
                 self.called = Some(called);
                 Ok(handshake_response::Step::Challenge(challenge))
             }
@@ -156,7 +157,7 @@ impl Handshake {
 
         called.check(secret, &local.who, &standing, proof)?;
         local.check_certificate(&called.node, self.secured.as_ref())?;
-        local.check_release(&called.node, called.oldest_version())?;
+        local.check_release(&called.node, proof.oldest_version)?;
         called.check_etcd_mode(&local.who, local.etcd_mode())?;
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
             return Err(PeerRejection::new(Reason::NotAdmitted, why));

@@ -94,6 +94,7 @@ async fn callee_has_to_prove_the_secret_too() {
 async fn migrating_node_rejects_only_older_releases() {
     let sender = Node::start(member("n1", 1), &Double::new());
     let receiving = Node::start(member("n2", 2), &Double::new());
+    assert!(!sender.local.asks_version());
     assert!(sender.local.check_release(&name("n3"), 0).is_ok(), "0.7.0 is accepted by default");
 
     for node in [&sender, &receiving] {
@@ -179,7 +180,7 @@ async fn replayed_proof_is_rejected() {
     assert_eq!(refused.code(), Code::Unauthenticated);
     // Reflection attack: sending the server's own proof back to it must not authenticate the
     // client.
-    let own = Proof { proof: welcome.proof };
+    let own = Proof { proof: welcome.proof, oldest_version: 0 };
     let refused = shake(&mut client, calling.hello(), |_| own).await.expect_err("its own");
     assert_eq!(refused.code(), Code::Unauthenticated);
     let refused = shake(&mut client, calling.hello(), |_| Proof::default()).await;
