@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::events::EventQueue;
+use super::migration::Migration;
 use super::replica_table::ReplicaTable;
 use super::route::RouteTable;
 use super::{LogLimits, Meta, ShardRoute};
@@ -49,6 +50,7 @@ pub struct Host {
     /// True once the data directory records etcd mode, so that the next start also knows the mode
     /// before it opens a replica.
     pub(super) has_entered_etcd_mode: AtomicBool,
+    pub(super) migration: Migration,
 }
 
 impl VersionGate for Host {

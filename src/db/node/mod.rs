@@ -28,6 +28,7 @@
 //! | the change logs of earlier layouts | `retired_logs/` |
 //! | sampling requests to choose the shard count | `request_mix` |
 //! | adopting data that was written without Raft | `takeover` |
+//! | migrating a cluster from a version below 7 | `migration` |
 //! | recovery after permanent loss of quorum | `recovery` |
 //!
 //! # Invariants
@@ -65,6 +66,7 @@ mod log_retention;
 mod maintenance;
 mod memory;
 pub mod meta;
+mod migration;
 mod pause_budget;
 mod peer_rpc;
 pub(crate) mod quotas;
@@ -125,7 +127,7 @@ pub use self::host::Host;
 pub use self::inbound::{Inbound, PeerHandlers};
 use self::leader_placement::LeaderBalancer;
 pub use self::meta::{KeyHistoryUse, Meta};
-pub(crate) use self::pause_budget::PauseBudget;
+use self::migration::Migration;
 pub use self::quotas::TenantCounts;
 use self::quotas::TenantWatch;
 pub use self::recovery::{Recovery, SurvivingNode};
@@ -193,6 +195,8 @@ pub struct NodeOptions {
     pub origin: Origin,
     /// True if the node is standalone, according to its data directory.
     pub is_alone: bool,
+    /// True if the data directory has a cluster version that is too old to serve (`migration`).
+    pub awaits_migration: bool,
     /// The write-ahead log that all groups share.
     pub log: Arc<LogStore>,
     /// The engines of all groups.
@@ -305,6 +309,7 @@ impl Node {
                 runtime: Handle::current(),
                 is_standalone: AtomicBool::new(options.is_alone),
                 has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
+                migration: Migration::new(options.awaits_migration),
             });
             let node = Arc::new(Self::assemble(host, &health, downtime, founding));
 

@@ -128,8 +128,7 @@ impl Indexes<'_> {
         }
     }
 
-    /// Collects the statistics of the indexes `ids` from the cluster's `members`. Needs
-    /// `Capability::FieldExpressions`.
+    /// Collects the statistics of the indexes `ids` from the cluster's `members`.
     pub async fn index_statistics(
         self,
         ids: &[u64],

@@ -78,7 +78,6 @@ use tokio::time::{Instant, timeout_at};
 pub use self::batch::{Atomicity, Batch};
 pub use self::catalogs::Catalogs;
 use self::cover::CoverCache;
-pub use self::delete_range::DeleteCommands;
 use self::etcd::CountCache;
 pub(crate) use self::etcd::EtcdResult;
 pub use self::etcd::{Etcd, EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};

@@ -53,18 +53,9 @@ impl Statistics<'_> {
         self.gather_statistics(slices, &Read::statistics(), |it| &mut it.shard).await
     }
 
-    async fn counts_in(self, slices: ShardMap, peers_can_count: bool) -> Result<ClusterCounts> {
-        let is_local = self
-            .router
-            .shards_of(slices)
-            .iter()
-            .all(|it| it.read_handle(Freshness::Stale).is_some());
-        let shards = if peers_can_count || is_local {
-            self.gather_statistics(slices, &Read::counts(), |it| &mut it.statistics.shard).await?
-        } else {
-            let estimated = |statistics| CountedShard { statistics, is_exact: false };
-            self.estimates_in(slices).await?.into_iter().map(estimated).collect()
-        };
+    async fn counts_in(self, slices: ShardMap) -> Result<ClusterCounts> {
+        let shards =
+            self.gather_statistics(slices, &Read::counts(), |it| &mut it.statistics.shard).await?;
 
         let is_exact = shards.iter().filter(|it| it.is_exact).count() == slices.shards().count();
         Ok(ClusterCounts { shards, is_exact })
@@ -129,9 +120,8 @@ impl Statistics<'_> {
         Ok(CountedShard { statistics, is_exact: count.is_exact })
     }
 
-    /// Like [`Statistics::figures`], but counts the keys of idle shards. `peers_can_count` is false while
-    /// the cluster version allows nodes that would reject the request.
-    pub async fn counts(self, peers_can_count: bool) -> Result<ClusterCounts> {
-        self.router.across_switches(|slices| self.counts_in(slices, peers_can_count)).await
+    /// Like [`Self::figures`], but counts the keys of idle shards.
+    pub async fn counts(self) -> Result<ClusterCounts> {
+        self.router.across_switches(|slices| self.counts_in(slices)).await
     }
 }

@@ -33,8 +33,7 @@ impl<'a> UsageReports<'a> {
             .await
     }
 
-    /// Measures the keys with `prefix`, and lists the `limit` largest folders. Needs
-    /// `Capability::Usage`.
+    /// Measures the keys with `prefix`, and lists the `limit` largest folders.
     pub fn folder_usage(
         self,
         prefix: String,

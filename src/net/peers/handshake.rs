@@ -25,6 +25,8 @@
 //!   the meantime.
 //! * Initial members must agree on etcd mode, and a node that requires the mode cannot join an
 //!   ordinary cluster (`etcd_mode`).
+//! * During a migration, a node asks for the oldest cluster version at which its peer serves. Releases
+//!   before 0.8.0 do not answer, and are rejected (`LocalPeer::check_release`).
 //! * Over TLS, the proofs also cover the channel binding key, which only the two endpoints
 //!   know. A man in the middle therefore cannot authenticate to either side.
 //! * Without TLS, the secret keeps unauthorized nodes out, but does not protect against an
@@ -52,7 +54,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use kvstore_core::cluster::{
-    ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
+    ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, OLDEST_VERSION,
+    is_name, list,
 };
 use kvstore_storage::util::coding::{put_slice, put_varint};
 use sha2::Sha256;
@@ -188,6 +191,9 @@ pub(super) struct Peer {
     /// How long the client may use a stream before it must open a new stream; `None` means no
     /// limit.
     pub(super) stream_age: Option<Duration>,
+    /// The oldest cluster version at which the server's release serves. 0 before release 0.8.0, or
+    /// if the client has not asked.
+    pub(super) oldest_version: u32,
 }
 
 impl ClientHandshake {
@@ -226,6 +232,12 @@ impl ClientHandshake {
         self
     }
 
+    /// Sets whether the server must state its oldest cluster version.
+    pub(super) fn asking_version(mut self, asks: bool) -> Self {
+        self.hello.asks_version = asks;
+        self
+    }
+
     pub(super) fn hello(&self) -> Hello {
         self::hello::outgoing(self.hello.clone())
     }
@@ -240,7 +252,8 @@ impl ClientHandshake {
             return Err(PeerRejection::malformed("the challenge"));
         }
         let proof = secret.caller(&self.hello, challenge).finalize().into_bytes();
-        Ok(Proof { proof: Bytes::copy_from_slice(&proof) })
+        let oldest_version = if challenge.asks_version { OLDEST_VERSION } else { 0 };
+        Ok(Proof { proof: Bytes::copy_from_slice(&proof), oldest_version })
     }
 
     /// Verifies the welcome, which is the server's last handshake message: the server must know the
@@ -281,6 +294,7 @@ impl ClientHandshake {
             formed,
             token: welcome.token.clone(),
             stream_age: stream_age.filter(|age| !age.is_zero()),
+            oldest_version: welcome.oldest_version,
         })
     }
 }
@@ -351,7 +365,7 @@ impl ServerHandshake {
             }
             Claims::Forming(members)
         };
-        let challenge = Challenge { nonce: random_bytes() };
+        let challenge = Challenge { nonce: random_bytes(), asks_version: false };
         Ok(Self { hello, challenge, node, incarnation, claims })
     }
 
@@ -472,6 +486,7 @@ impl ServerHandshake {
             stream_age_ms: age,
             proof: Bytes::new(),
             revision,
+            oldest_version: if self.hello.asks_version { OLDEST_VERSION } else { 0 },
         };
         let proof = secret.callee(&self.hello, &self.challenge, &welcome).finalize();
         welcome.proof = Bytes::copy_from_slice(&proof.into_bytes());

@@ -12,6 +12,7 @@
 //!
 //! As with `form`, the result must be durable before it is passed to [`LocalPeer::set_formed`].
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvstore_core::cluster::{ClusterIdentity, MembershipState, NodeName, Release};
@@ -155,6 +156,14 @@ pub async fn leads_here(local: &LocalPeer, endpoint: &Endpoint) -> Option<bool> 
         Err(DialError::Late) => None,
         Err(DialError::Unreachable(_) | DialError::Refused(_)) => Some(false),
     }
+}
+
+/// Returns the name of the member at `endpoint` if it runs a release before 0.8.0. `local` must not
+/// reject such releases.
+pub async fn older_node_at(local: &LocalPeer, endpoint: &Endpoint) -> Option<NodeName> {
+    local.surveys_releases.store(true, Ordering::Release);
+    let peer = dial(local, None, endpoint).await.ok()?.peer;
+    (peer.oldest_version == 0).then_some(peer.node)
 }
 
 /// Sends a join request to `endpoint`. If the `returns` flag is set, this node asks only to rejoin

@@ -7,6 +7,7 @@ use kvstore_db::raft::types::{GroupId, spawn};
 use kvstore_db::router::catalogs::maintain_catalogs;
 use kvstore_db::state_machine::key_history::rows::read_timeline;
 use kvstore_simulator::{Cluster, NodeIndex, PATIENCE, Shape, shape, simulate, wait};
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::sleep;
 
 use super::index_builds::store_ranked;
@@ -158,7 +159,11 @@ fn cluster_adopts_the_catalog_of_a_recovered_shard() {
         write(&remote, &outdated[0]).await;
         assert!(remote.key_history().history_sizes(&[ID], within(PATIENCE)).await[&ID] > 0);
         assert_eq!(
-            remote.key_history().purge_key(&outdated[0], within(PATIENCE)).await.expect("purged"),
+            remote
+                .key_history()
+                .purge_keys(vec![outdated[0].clone()], Timestamp::BEGINNING, within(PATIENCE))
+                .await
+                .expect("purged"),
             1
         );
 
@@ -191,7 +196,10 @@ fn policy_that_is_created_during_a_resharding_covers_all_keys() {
         let purges = async {
             while router.shard_count() == 2 {
                 write(&router, &keys[0]).await;
-                let purged = router.key_history().purge_key(&keys[0], within(PATIENCE)).await;
+                let purged = router
+                    .key_history()
+                    .purge_keys(vec![keys[0].clone()], Timestamp::BEGINNING, within(PATIENCE))
+                    .await;
                 assert_eq!(purged.expect("purged"), 1);
             }
         };

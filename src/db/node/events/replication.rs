@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::command::{Command, Outcome};
 use kvstore_core::error::{Error, Reason, Result};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -77,7 +76,7 @@ impl EventLog {
 
     /// False while the disk is full, because the meta group would write into the disk's reserve.
     fn may_write_events(&self) -> bool {
-        self.host.has_capability(Capability::Events)
+        self.host.meta.state().is_some()
             && self.host.settings.room.last_pressure() != DiskPressure::Full
     }
 
@@ -140,12 +139,6 @@ impl EventLog {
             warnings.push(format!(
                 "node {} cannot reach a quorum of the meta group, so recent events of other nodes may be missing",
                 self.host.name()
-            ));
-        }
-        if !self.host.has_capability(Capability::Events) {
-            warnings.push(format!(
-                "below cluster version {}, a node lists only its own events since it started; run `kvstore cluster upgrade`",
-                Capability::Events.since()
             ));
         }
 

@@ -204,9 +204,7 @@ impl<'a> Etcd<'a> {
         };
 
         let mut granted = grant(limit.leases).await;
-        if limit.has_shares
-            && matches!(granted, Err(EtcdFailure::Rejected(EtcdError::TooManyLeases)))
-        {
+        if matches!(granted, Err(EtcdFailure::Rejected(EtcdError::TooManyLeases))) {
             let others = self.router.leases().leases_of_others(
                 self.router.slices(),
                 self.etcd_shard().id(),

@@ -110,7 +110,8 @@ impl Handshake {
         match (step.and_then(|request| request.step), self.called.take()) {
             (Some(handshake_request::Step::Hello(hello)), None) => {
                 let called = ServerHandshake::new(hello, self.secured.is_some())?;
-                let challenge = called.challenge();
+                let mut challenge = called.challenge();
+                challenge.asks_version = self.service.local.asks_version();
                 self.called = Some(called);
                 Ok(handshake_response::Step::Challenge(challenge))
             }
@@ -145,10 +146,7 @@ impl Handshake {
     ) -> Result<handshake_response::Step, PeerRejection> {
         let service = &self.service;
         let (local, standing) = (&service.local, service.local.standing());
-        let mut secrets = local.secrets(self.secured.as_ref());
-        if local.legacy_policy.may_accept() {
-            secrets.extend(local.legacy_secret(self.secured.as_ref()));
-        }
+        let secrets = local.secrets(self.secured.as_ref());
 
         // Several secrets may be valid, so respond with the one that the client used.
         let secret = secrets.iter().find(|secret| called.proves(secret, proof));
@@ -159,6 +157,7 @@ impl Handshake {
 
         called.check(secret, &local.who, &standing, proof)?;
         local.check_certificate(&called.node, self.secured.as_ref())?;
+        local.check_release(&called.node, proof.oldest_version)?;
         called.check_etcd_mode(&local.who, local.etcd_mode())?;
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
             return Err(PeerRejection::new(Reason::NotAdmitted, why));

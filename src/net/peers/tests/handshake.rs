@@ -91,6 +91,23 @@ async fn callee_has_to_prove_the_secret_too() {
 }
 
 #[tokio::test]
+async fn migrating_node_rejects_only_older_releases() {
+    let sender = Node::start(member("n1", 1), &Double::new());
+    let receiving = Node::start(member("n2", 2), &Double::new());
+    assert!(!sender.local.asks_version());
+    assert!(sender.local.check_release(&name("n3"), 0).is_ok(), "0.7.0 is accepted by default");
+
+    for node in [&sender, &receiving] {
+        node.local.reject_older_releases(true);
+    }
+    let rejection = sender.local.check_release(&name("n3"), 0).expect_err("an older release");
+    assert!(rejection.to_string().contains("stop node n3"), "{rejection}");
+
+    sender.knows(&[&receiving]);
+    assert_eq!(sender.call_until_replied("n2", Lane::Control, "hello").await, "re: hello");
+}
+
+#[tokio::test]
 async fn nodes_connect_without_a_secret() {
     let receiver = Double::new();
     let sender = Node::start(Setup { secret: "", ..member("n1", 1) }, &Double::new());
@@ -163,7 +180,7 @@ async fn replayed_proof_is_rejected() {
     assert_eq!(refused.code(), Code::Unauthenticated);
     // Reflection attack: sending the server's own proof back to it must not authenticate the
     // client.
-    let own = Proof { proof: welcome.proof };
+    let own = Proof { proof: welcome.proof, oldest_version: 0 };
     let refused = shake(&mut client, calling.hello(), |_| own).await.expect_err("its own");
     assert_eq!(refused.code(), Code::Unauthenticated);
     let refused = shake(&mut client, calling.hello(), |_| Proof::default()).await;

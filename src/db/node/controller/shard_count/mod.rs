@@ -222,7 +222,7 @@ impl SplitPlanner {
         let Some(state) = self.host.meta.state().filter(|state| is_open(state)) else {
             return request;
         };
-        let adaptive = self.split_policy().adaptive_in(&state);
+        let adaptive = self.split_policy().adaptive;
         let Some(adaptive) = adaptive.filter(|_| state.has_version()) else { return request };
 
         // Requests that were classified by another rule say nothing about the requested layout.
@@ -243,7 +243,7 @@ impl SplitPlanner {
     /// node does not respond, because the other nodes' requests are not representative.
     pub async fn shard_recommendation(&self) -> Option<Recommendation> {
         let state = self.host.meta.state()?;
-        let adaptive = self.split_policy().adaptive_in(&state)?;
+        let adaptive = self.split_policy().adaptive?;
         if !state.has_version() || state.is_splitting() || state.is_etcd_mode() {
             return None;
         }
