@@ -133,7 +133,7 @@ impl ReplicaManager {
     pub(super) async fn open_held_replicas(&self) -> Result<()> {
         let held = self.host.table.lock().held();
         for (group, replica) in held {
-            if self.host.replica(group).is_none() && !self.does_without(group) {
+            if self.host.replica(group).is_none() && !self.corruption.does_without(group) {
                 self.open_unless_corrupt(group, replica).await?;
             }
         }

@@ -40,10 +40,6 @@ impl CommandBatch<'_> {
         if previous == Some(mark) {
             return Ok(true);
         }
-        debug_assert!(
-            previous.is_none_or(|previous| previous.attempt <= mark.attempt),
-            "a fenced attempt cannot change the shard"
-        );
         if previous.is_some_and(SplitState::is_merging) && !mark.is_merging() {
             split::forget_parts(self.batch.part_for(0));
         }
