@@ -101,7 +101,7 @@ impl PeerNodes for Arc<OnceLock<Arc<Node>>> {
     }
 
     fn round_trip_allowance(&self, node: &NodeName) -> Duration {
-        self.get().map_or(Duration::ZERO, |here| here.round_trip_allowance(node))
+        self.get().map_or(Duration::ZERO, |here| here.health.round_trip_allowance(node))
     }
 }
 
