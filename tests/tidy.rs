@@ -24,7 +24,7 @@ const LAYERS: [(&str, &[&[&str]]); 3] = [
     (
         "core",
         &[
-            &["operations"],
+            &["operations", "text"],
             &["types", "telemetry"],
             &["cluster"],
             &["command", "error"],

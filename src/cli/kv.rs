@@ -7,10 +7,10 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 
 use kvstore_api::etcd_value;
+use kvstore_core::text::{self, UTF_8};
 use kvstore_core::types::Value;
 use kvstore_net::Client;
 use kvstore_net::proto::v1::{GetRequest, PutRequest, put_request};
-use kvstore_storage::util::text;
 use kvstore_tools::args::{CommentArgs, Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
 use kvstore_tools::error::{Error, Result};
 use kvstore_tools::notation::Notation;
@@ -81,11 +81,12 @@ impl Put {
                 Value::Raw(bytes) => put_request::Content::Raw(bytes),
             }
         } else {
-            let no_text = |(at, wrong)| {
-                let place = format!("INVALID_JSON: the value is not valid text at byte {at}");
-                Error::Failed(format!("{place}: {wrong}; arbitrary bytes need --raw"))
-            };
-            put_request::Content::Value(text::decode(bytes).map_err(no_text)?)
+            let text = text::decode(&bytes, UTF_8).map_err(|error| {
+                Error::Failed(format!(
+                    "INVALID_JSON: the value, {error}; save it as UTF-8, or store arbitrary bytes with --raw"
+                ))
+            })?;
+            put_request::Content::Value(text.into_owned())
         };
         let request = PutRequest {
             key: self.key,

@@ -4,6 +4,7 @@ mod changes;
 
 use std::io::{self, Read as _};
 
+use kvstore_core::text::{self, UTF_8};
 use kvstore_net::Client;
 use kvstore_net::proto::v1::{
     Condition, GetRequest, Operation, OperationResult, PatchResponse, PutResponse, TouchResponse,
@@ -121,8 +122,8 @@ fn read(input: impl io::Read) -> Result<TxnRequest> {
     let mut bytes = Vec::new();
     let read = input.take(REQUEST_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|error| Error::Failed(format!("cannot read standard input: {error}")))?;
-    let text = kvstore_storage::util::text::decode(bytes)
-        .map_err(|(at, wrong)| Error::Failed(format!("standard input, byte {at}: {wrong}")))?;
+    let text = text::decode(&bytes, UTF_8)
+        .map_err(|error| Error::Failed(format!("standard input, {error}; save it as UTF-8")))?;
     kvstore_api::parse_txn(text.as_bytes()).map_err(|error| {
         Error::Failed(format!("standard input is not a valid JSON transaction: {error}"))
     })

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
+use kvstore_core::text::{self, UTF_8};
 use kvstore_net::proto::v1::{PatchRequest, TouchRequest, patch_request};
-use kvstore_storage::util::text;
 use kvstore_tools::args::{CommentArgs, Connection, OutputArgs, ttl};
 use kvstore_tools::error::{Error, Result};
 use kvstore_tools::output::Output;
@@ -94,11 +94,12 @@ pub(super) struct Patch {
 
 impl Patch {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let text = text::decode(value(self.input)?).map_err(|(at, wrong)| {
-            Error::Failed(format!(
-                "INVALID_PATCH: the patch is not valid text at byte {at}: {wrong}"
-            ))
-        })?;
+        let bytes = value(self.input)?;
+        let text = text::decode(&bytes, UTF_8)
+            .map_err(|error| {
+                Error::Failed(format!("INVALID_PATCH: the patch, {error}; save it as UTF-8"))
+            })?
+            .into_owned();
         let patch = match (self.merge, self.operations) {
             (true, _) => patch_request::Patch::Merge(text),
             (_, true) => patch_request::Patch::JsonPatch(text),

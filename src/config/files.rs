@@ -11,7 +11,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use super::decode::decode;
+use kvstore_core::text::{self, UTF_8};
+
 use super::layers::{Item, Layers, SpringProperties, Target, line_of};
 use super::locations::{self, Location};
 use super::names::{canonical, shown};
@@ -283,11 +284,21 @@ impl Layers {
         bytes: &[u8],
         is_properties: bool,
     ) -> Result<Vec<Vec<Entry>>, YamlError> {
-        let decoded = decode(bytes, is_properties)?;
-        if let Some(note) = decoded.note {
-            self.warnings.push(format!("{}: {note}", path.display()));
+        let text = text::decode(bytes, UTF_8).map_err(|error| YamlError {
+            line: error.line as u64,
+            why: format!("{}; save the file as UTF-8", error.cause),
+        })?;
+        if !is_properties {
+            return yaml::parse(&text);
         }
-        if is_properties { properties::parse(&decoded.text) } else { yaml::parse(&decoded.text) }
+
+        if !text.is_ascii() {
+            self.warnings.push(format!(
+                "{}: non-ASCII characters are read as UTF-8, whereas Spring Boot reads them as ISO-8859-1; \\uXXXX escapes work in both",
+                path.display()
+            ));
+        }
+        properties::parse(&text)
     }
 
     /// Collects the settings of the documents whose profile and platform conditions hold, and loads

@@ -18,7 +18,6 @@ use std::path::PathBuf;
 
 mod cgroups;
 mod check;
-mod decode;
 mod environment;
 mod etcd;
 mod explicit;

@@ -88,7 +88,6 @@ struct OpenCollection {
 
 /// Reads all documents of a file.
 pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, YamlError> {
-    let text = super::decode::plain_spaces(text);
     let document = |root: YamlNode| {
         let mut entries = Vec::new();
         match root.content {
@@ -100,7 +99,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Vec<Entry>>, YamlError> {
         }
         Ok(entries)
     };
-    trees(&text)?.into_iter().map(document).collect()
+    trees(text)?.into_iter().map(document).collect()
 }
 
 fn unreadable<T>(line: u64, why: impl Into<String>) -> Result<T, YamlError> {
@@ -234,6 +233,12 @@ fn flatten(node: &YamlNode, prefix: &str, entries: &mut Vec<Entry>) -> Result<()
     let value = match &node.content {
         Content::Map(pairs) if !pairs.is_empty() => {
             for (key, value) in pairs {
+                // YAML reads such a line as a top-level key, which would be ignored as unknown.
+                if matches!(&key.content, Content::Text(text) if text.starts_with(is_unicode_space))
+                {
+                    let why = "the line is indented with a no-break space or another Unicode space; use plain spaces";
+                    return unreadable(key.line, why);
+                }
                 let Some(text) = key_text(key).filter(|text| !text.is_empty()) else {
                     return unreadable(key.line, "a key must be a non-empty string");
                 };
@@ -249,6 +254,11 @@ fn flatten(node: &YamlNode, prefix: &str, entries: &mut Vec<Entry>) -> Result<()
     };
     entries.push(Entry { path: prefix.to_owned(), line: node.line, value });
     Ok(())
+}
+
+/// True for the spaces that text copied from a web page may have, and that YAML treats as letters.
+fn is_unicode_space(c: char) -> bool {
+    !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'))
 }
 
 /// Returns a list of plain values, or [`RawValue::Nested`].

@@ -7,5 +7,6 @@ pub mod command;
 pub mod error;
 pub mod operations;
 pub mod telemetry;
+pub mod text;
 pub mod ticket;
 pub mod types;

@@ -1,43 +1,29 @@
-//! Converts JSON text in common encodings to UTF-8.
+//! Converts a request body to UTF-8.
 //!
-//! JSON on the wire should be UTF-8 without a byte order mark (RFC 8259, section 8.1), but Windows
-//! editors and shells often write UTF-16 or add a BOM. [`text`] handles both.
+//! A body is UTF-8 unless a byte order mark or the `charset` of `Content-Type` says otherwise. RFC 8259
+//! allows neither for JSON, but Windows editors and shells often write UTF-16 or add the mark.
 
-use bytes::Bytes;
+use std::borrow::Cow;
+
+use bytes::{Buf as _, Bytes};
 use http::{HeaderMap, header};
 use kvstore_core::error::{Error, Reason, Result};
+use kvstore_core::text::{self, Encoding, UTF_8};
 use kvstore_core::types::as_text;
-use kvstore_storage::util::text;
-
-/// Names of ISO 8859-1 in `charset=`.
-const LATIN_1: [&str; 3] = ["iso-8859-1", "latin1", "l1"];
+use mime::Mime;
 
 /// Returns `body` as UTF-8 without a byte order mark.
 ///
 /// # Errors
 ///
-/// INVALID_JSON if the body is not UTF-8, UTF-16, or ISO 8859-1 as declared in `headers`.
-pub(crate) fn utf8(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
-    // Look for a BOM, or a zero byte that indicates UTF-16. Plain UTF-8 is returned without
-    // copying.
-    let is_marked = matches!(body[..], [0xef, 0xbb, 0xbf, ..] | [0, _, ..] | [_, 0, ..]);
-    if !is_marked && std::str::from_utf8(&body).is_ok() {
-        return Ok(body);
-    }
-    // Valid UTF-8 is accepted whatever was declared, because JSON defines no `charset` parameter
-    // (RFC 8259, section 11).
-    let (at, wrong) = match text::decode(body.to_vec()) {
-        Ok(text) => return Ok(text.into()),
-        Err(wrong) => wrong,
+/// INVALID_JSON if the body is not valid in its encoding, or the encoding is unknown.
+pub(crate) fn utf8(headers: &HeaderMap, mut body: Bytes) -> Result<Bytes> {
+    let length = match decode(headers, &body).map_err(|why| Error::new(Reason::InvalidJson, why))? {
+        Cow::Borrowed(text) => text.len(),
+        Cow::Owned(text) => return Ok(text.into()),
     };
-    let is_latin_1 = charset(headers).is_some_and(|name| LATIN_1.contains(&name.as_str()));
-    // ISO 8859-1 has no printable characters from 0x80 to 0x9f, so such bytes indicate a Windows
-    // code page.
-    if is_latin_1 && !body.iter().any(|byte| (0x80..0xa0).contains(byte)) {
-        return Ok(body.iter().copied().map(char::from).collect::<String>().into());
-    }
-    let message = format!("the body is not valid text at byte {at}: {wrong}");
-    Err(Error::new(Reason::InvalidJson, message))
+    body.advance(body.len() - length);
+    Ok(body)
 }
 
 /// Like [`utf8`], for a body that is stored as it is. UTF-8 therefore keeps its byte order mark.
@@ -46,27 +32,33 @@ pub(crate) fn utf8(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
 ///
 /// INVALID_VALUE if the body is not text.
 pub(crate) fn plain_text(headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
-    let may_be_utf_16 = matches!(body[..], [0, _, ..] | [_, 0, ..]);
-    if !may_be_utf_16 && std::str::from_utf8(&body).is_ok() {
-        return Ok(body);
-    }
-
-    // Binary data such as 00 00 01 00 would otherwise be decoded as UTF-16, and stored changed.
-    let reason = match utf8(headers, body) {
-        Ok(text) if as_text(&text).is_some() => return Ok(text),
-        Ok(_) => "the body has control characters".to_owned(),
-        Err(error) => error.message().to_owned(),
+    let reason = match decode(headers, &body) {
+        Ok(Cow::Borrowed(_)) => return Ok(body),
+        Ok(Cow::Owned(text)) if as_text(text.as_bytes()).is_some() => return Ok(text.into()),
+        // Binary data that starts with FF FE would otherwise be stored changed.
+        Ok(Cow::Owned(_)) => "the body has control characters".to_owned(),
+        Err(why) => why,
     };
     let message = format!("{reason}; send binary data as raw to /api/v1/kv/{{key}}");
     Err(Error::new(Reason::InvalidValue, message))
 }
 
-/// The `charset` of `Content-Type`, in lower case.
-fn charset(headers: &HeaderMap) -> Option<String> {
-    let content_type = headers.get(header::CONTENT_TYPE)?.to_str().ok()?.to_ascii_lowercase();
-    let mut parameters = content_type.split(';').skip(1).filter_map(|pair| pair.split_once('='));
-    let (_, value) = parameters.find(|(name, _)| name.trim() == "charset")?;
-    Some(value.trim().trim_matches('"').to_owned())
+fn decode<'a>(headers: &HeaderMap, body: &'a [u8]) -> std::result::Result<Cow<'a, str>, String> {
+    if body.is_empty() {
+        return Ok(Cow::Borrowed(""));
+    }
+
+    let media_type: Option<Mime> =
+        headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.parse().ok());
+    let encoding = match media_type.as_ref().and_then(|it| it.get_param(mime::CHARSET)) {
+        None => UTF_8,
+        Some(name) => Encoding::for_label_no_replacement(name.as_str().as_bytes())
+            .ok_or_else(|| format!("the charset {:.40} is unknown; send UTF-8", name.as_str()))?,
+    };
+
+    text::decode(body, encoding).map_err(|error| {
+        format!("the body, {error}; send UTF-8, or name the encoding with charset= in Content-Type")
+    })
 }
 
 #[cfg(test)]
@@ -83,23 +75,34 @@ mod tests {
     }
 
     #[test]
-    fn a_declared_charset_helps_where_the_text_is_not_utf_8() {
-        for content_type in
-            ["application/json; charset=ISO-8859-1", "text/plain;a=b; CHARSET=\"latin1\""]
-        {
-            assert_eq!(read(content_type, b"\"\xfc\"").expect("it says so"), "\"\u{fc}\"");
-            assert_eq!(read(content_type, b"\"\xc3\xbc\"").expect("UTF-8"), "\"\u{fc}\"");
-            assert!(read(content_type, b"\"\x80\"").is_err(), "the euro sign of Windows");
+    fn charset_selects_the_encoding() {
+        let cases: [(_, &[u8], _); 7] = [
+            ("application/json; charset=UTF-8", b"\xc3\xbc\xef\xbf\xbd", "ü\u{fffd}"),
+            ("application/json; charset=ISO-8859-1", b"\xfc\x80", "ü€"),
+            ("text/plain;a=b; CHARSET=\"latin1\"", b"\xc3\xbc", "Ã¼"),
+            ("text/plain; charset=latin1", b"\xef\xbb\xbf\xc3\xbc", "ü"),
+            ("application/json; charset=gbk", b"\xc4\xe3", "你"),
+            ("application/json; charset=utf-16le", b"1\0", "1"),
+            ("application/json; charset=ebcdic", b"", ""),
+        ];
+        for (content_type, body, expected) in cases {
+            assert_eq!(read(content_type, body).expect(content_type), expected);
         }
-        let error = read("application/json; charset=gbk", b"\"\xc4\xe3\"").expect_err("unknown");
-        assert_eq!(error.reason(), Reason::InvalidJson);
-        assert!(error.message().contains("at byte 1: byte 0xC4"), "{error}");
     }
 
     #[test]
-    fn truncated_utf_16_is_rejected() {
-        for body in [&b"\xff\xfe\"\0a"[..], b"\xfe\xff\xd8\0", b"\0\"\0"] {
-            assert_eq!(read("", body).expect_err("half").reason(), Reason::InvalidJson);
+    fn invalid_text_is_rejected_with_its_cause() {
+        let cases: [(_, &[u8], _); 5] = [
+            ("application/json", b"[\n\"\xfc\"]", "line 2, column 2: the text is not valid UTF-8"),
+            ("application/json; charset=gbk", b"\"\xc4", "not valid GBK"),
+            ("application/json; charset=ebcdic", b"1", "the charset ebcdic is unknown"),
+            ("", b"\xff\xfe\"\0a", "not valid UTF-16LE"),
+            ("", b"1\0", "UTF-16 without a byte order mark"),
+        ];
+        for (content_type, body, expected) in cases {
+            let error = read(content_type, body).expect_err(expected);
+            assert_eq!(error.reason(), Reason::InvalidJson);
+            assert!(error.message().contains(expected), "{error}");
         }
     }
 
@@ -113,9 +116,7 @@ mod tests {
                 (&b""[..], json.as_bytes()),
                 (b"\xef\xbb\xbf", json.as_bytes()),
                 (b"\xff\xfe", &little),
-                (b"", &little),
                 (b"\xfe\xff", &big),
-                (b"", &big),
             ] {
                 prop_assert_eq!(read("", &[mark, body].concat()).expect("it is JSON"), &json);
             }

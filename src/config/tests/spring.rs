@@ -165,11 +165,9 @@ fn properties_files_support_lists_and_non_ascii_text() {
     assert_eq!(config.cluster.join, ["a:1", "b:2"]);
     assert_eq!(config.logging.file, Some("Köln.log".into()));
     assert_eq!(config.storage.data_dir, PathBuf::from("/data/kv"));
-    for bytes in [&b"logging.file.name=K\xf6ln.log"[..], "logging.file.name=Köln.log".as_bytes()] {
-        let world = World::new().file("application.properties", bytes);
-        assert_eq!(world.load().base.logging.file, Some("Köln.log".into()));
-        assert!(world.warnings().contains("ISO-8859-1"));
-    }
+    let world = World::new().file("application.properties", "logging.file.name=Köln.log");
+    assert_eq!(world.load().base.logging.file, Some("Köln.log".into()));
+    assert!(world.warnings().contains("ISO-8859-1"));
     let refusal = World::new().file("application.properties", "\nkvstore.grpc.prot=1\n").refusal();
     assert_eq!(
         refusal,
@@ -219,7 +217,7 @@ fn spring_ssl_settings_prevent_startup() {
 
 #[test]
 fn a_yaml_file_is_read_in_every_encoding() {
-    let text = "kvstore:\n\u{a0}\u{a0}node:\u{a0}\n    id:\u{a0}n7\n  storage.memtable.max-size: 64\u{a0}MB\n";
+    let text = "kvstore:\n  node:\n    id: n7 # \u{fffd}\n  storage.memtable.max-size: 64 MB\n";
     let units = || std::iter::once(0xfeff).chain(text.encode_utf16());
     for bytes in [
         text.as_bytes().to_vec(),
@@ -230,8 +228,23 @@ fn a_yaml_file_is_read_in_every_encoding() {
         let config = World::new().file("application.yml", bytes).load().base;
         assert_eq!((config.node.id.as_str(), config.storage.memtable_max_size), ("n7", 64 << 20));
     }
-    let refusal = World::new().file("application.yml", b"a: 1\n# K\xf6ln\n").refusal();
-    assert!(refusal.starts_with("application.yml:2: byte 0x"), "{refusal}");
+}
+
+#[test]
+fn latin_1_is_rejected_with_its_line() {
+    for name in ["application.yml", "application.properties"] {
+        for bytes in [&b"a: 1\n# K\xf6ln\n"[..], b"a: 1\nb: Ren\xe9"] {
+            let refusal = World::new().file(name, bytes).refusal();
+            let expected = format!("{name}:2: the text is not valid UTF-8; save the file as UTF-8");
+            assert!(refusal.starts_with(&expected), "{refusal}");
+        }
+    }
+}
+
+#[test]
+fn yaml_indented_with_no_break_spaces_is_rejected() {
+    let refusal = World::with("kvstore:\n\u{a0}\u{a0}storage.data-dir: /srv/kv\n").refusal();
+    assert!(refusal.starts_with("application.yml:2: the line is indented with"), "{refusal}");
 }
 
 #[test]

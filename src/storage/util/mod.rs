@@ -1,4 +1,4 @@
-//! General-purpose utilities: time, encodings, text decoding and the file system abstraction.
+//! General-purpose utilities: time, encodings and the file system abstraction.
 //!
 //! This module must not depend on the rest of the crate.
 
@@ -7,5 +7,4 @@ pub mod caching;
 pub mod coding;
 pub mod fs;
 pub(crate) mod interleave;
-pub mod text;
 pub mod time;

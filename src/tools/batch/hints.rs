@@ -1,6 +1,9 @@
 //! Suggests the options for input that does not consist of native entries. A hint never picks a key
 //! field, because only the user knows which field is unique.
 
+use std::io;
+
+use kvstore_core::text::InvalidText;
 use serde::de::IgnoredAny;
 
 use super::fields::Fields;
@@ -51,6 +54,14 @@ pub(super) fn comment(text: &str) -> Option<String> {
     let is_comment =
         text.starts_with("//") || text.starts_with("/*") || (text.starts_with('#') && !is_header);
     is_comment.then(|| format!("JSON does not allow comments; remove {:?}", excerpt(text)))
+}
+
+/// Returns the error message for input that cannot be read or decoded.
+pub(super) fn unreadable(error: &io::Error) -> String {
+    match InvalidText::of(error) {
+        Some(cause) => format!("{cause}; name its encoding with --encoding, or save it as UTF-8"),
+        None => format!("cannot be read: {error}"),
+    }
 }
 
 /// Returns the error message for a record without a key.

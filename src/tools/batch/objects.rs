@@ -8,7 +8,7 @@
 use std::io::{self, BufRead as _, Read};
 
 use kvstore_api::json_syntax;
-use kvstore_storage::util::text;
+use kvstore_core::text;
 use serde::Deserialize as _;
 use serde_json::value::RawValue;
 
@@ -66,8 +66,7 @@ pub(super) struct Objects<R> {
 }
 
 impl<R: Read> Objects<R> {
-    pub(super) fn new(input: R) -> Self {
-        let text = text::Reader::new(input);
+    pub(super) fn new(text: text::Reader<R>) -> Self {
         Self {
             input: Input { text, line: 1, column: 0, left: 0, recent: [0; 2] },
             place: ParserState::Outside,
@@ -356,8 +355,7 @@ impl<R: Read> Input<R> {
     }
 
     fn unreadable(&self, error: &io::Error) -> BadLine {
-        let wrong = error.get_ref().and_then(|cause| cause.downcast_ref::<text::DecodeError>());
-        let message = wrong.map_or_else(|| format!("cannot be read: {error}"), ToString::to_string);
+        let message = hints::unreadable(error);
         BadLine { line: self.line, message: format!("column {}: {message}", self.column + 1) }
     }
 }
@@ -385,7 +383,7 @@ mod tests {
 
     /// Splits `text` into objects with their line numbers. Also returns the error, if any.
     fn cut(text: &str) -> (Vec<(u64, String)>, Option<String>) {
-        let mut objects = Objects::new(text.as_bytes());
+        let mut objects = Objects::new(text::Reader::new(text.as_bytes(), text::UTF_8));
         let mut found = Vec::new();
         loop {
             match objects.next() {
@@ -438,10 +436,14 @@ mod tests {
             );
         }
         let bytes = b"{\"k\":1}\n{\"k\":\"\xfc\"}".as_slice();
-        let mut objects = Objects::new(bytes);
+        let mut objects = Objects::new(text::Reader::new(bytes, text::UTF_8));
         assert!(objects.next().is_ok_and(|object| object.is_some()));
         let bad = objects.next().expect_err("no UTF-8");
         assert_eq!(bad.line, 2);
-        assert!(bad.message.starts_with("column 7: byte 0xFC is not UTF-8; "), "{}", bad.message);
+        assert!(
+            bad.message.starts_with("column 7: the text is not valid UTF-8; "),
+            "{}",
+            bad.message
+        );
     }
 }

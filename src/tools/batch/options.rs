@@ -1,7 +1,7 @@
 //! The options of `batch` that describe the input, and the combinations that they allow.
 
 use clap::ValueEnum;
-use encoding_rs::Encoding;
+use kvstore_core::text::Encoding;
 
 use super::template::KeyTemplate;
 use crate::args::ttl;
@@ -85,7 +85,7 @@ pub(super) struct InputOptions {
     /// With --from map, join this many levels of member names with / to form each key [default: 1]
     #[arg(long, value_name = "LEVELS", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAP_DEPTH_MAX)))]
     pub(super) depth: Option<u8>,
-    /// Text encoding, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
+    /// Encoding of text without a byte order mark, such as windows-1252 [default: UTF-8]
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
     /// Number format of CSV cells [default: point, unless a column is ambiguous]

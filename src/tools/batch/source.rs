@@ -1,18 +1,16 @@
 //! Detects the format of the input, and runs the reader for that format.
 //!
-//! A legacy encoding is never guessed, because text in one of them is usually valid in the others too.
+//! The encoding is never guessed, because text in one legacy encoding is usually valid in the others too.
 
-use std::io::{self, BufRead as _, Read, Seek};
+use std::io::{self, BufRead, Read, Seek};
 
-use encoding_rs::Encoding;
-use encoding_rs_io::DecodeReaderBytesBuilder;
-use kvstore_storage::util::text;
+use kvstore_core::text::{Reader, UTF_8};
 
 use super::csv::{ExportedTable, Table};
 use super::event::{BadLine, Sink};
 use super::objects::Objects;
 use super::options::{Format, InputOptions};
-use super::{binary, entry, foreign, records};
+use super::{binary, entry, foreign, hints, records};
 
 /// Number of bytes at the start of the input that are searched for the format and the CSV header.
 const HEAD_BYTES: u64 = 1 << 20;
@@ -45,13 +43,13 @@ impl Source {
         binary::reject(&start)?;
 
         if self.options.key.is_some() && self.options.from.is_none() {
-            let is_json = matches!(first, None | Some(b'{' | b'[')) || is_commented_json(&start);
+            let is_json = matches!(first, None | Some(b'{' | b'['));
             self.options.from = Some(if is_json { Format::Json } else { Format::Csv });
         }
 
         let is_csv = matches!(self.options.from, Some(Format::Csv | Format::KvstoreCsv));
-        if is_csv || self.options.encoding.is_some() {
-            check_text(self.restart(input)?, self.options.encoding)?;
+        if is_csv {
+            check_text(self.restart(input)?)?;
         }
 
         if self.options.from == Some(Format::KvstoreCsv) {
@@ -73,18 +71,17 @@ impl Source {
             .read_to_end(&mut start)
             .map_err(unreadable)?;
         binary::reject(&start)?;
-        let mut input = start.as_slice().chain(input);
 
-        let input = self.transcode(&mut input);
+        let text = self.decode(start.as_slice().chain(input));
         let options = &self.options;
         if let Some(table) = &self.table {
-            return table.read(text::Reader::new(input), sink);
+            return table.read(text, sink);
         }
         if let Some(table) = &self.exported_table {
-            return table.read(text::Reader::new(input), sink);
+            return table.read(text, sink);
         }
 
-        let objects = &mut Objects::new(input);
+        let objects = &mut Objects::new(text);
         match options.from {
             None => entry::read_all(objects, options, sink),
             Some(Format::Csv | Format::KvstoreCsv) => unreachable!("`inspect` detects the table"),
@@ -100,24 +97,16 @@ impl Source {
         }
     }
 
-    fn transcode<'a>(&self, input: &'a mut dyn Read) -> Box<dyn Read + 'a> {
-        match self.options.encoding {
-            None => Box::new(input),
-            encoding => Box::new(
-                DecodeReaderBytesBuilder::new().encoding(encoding).bom_override(true).build(input),
-            ),
-        }
+    fn decode<R: Read>(&self, input: R) -> Reader<R> {
+        Reader::new(input, self.options.encoding.unwrap_or(UTF_8))
     }
 
     /// Returns the text of `input` from its start.
-    fn restart<'a>(&self, input: &'a mut (impl Read + Seek)) -> Result<Text<'a>, BadLine> {
+    fn restart<'a, R: Read + Seek>(&self, input: &'a mut R) -> Result<Reader<&'a mut R>, BadLine> {
         input.rewind().map_err(unreadable)?;
-        Ok(text::Reader::new(self.transcode(input)))
+        Ok(self.decode(input))
     }
 }
-
-/// UTF-8 text. Its buffer always holds complete characters.
-type Text<'a> = text::Reader<Box<dyn Read + 'a>>;
 
 fn head(input: impl Read) -> Result<Vec<u8>, BadLine> {
     let mut head = Vec::new();
@@ -125,55 +114,19 @@ fn head(input: impl Read) -> Result<Vec<u8>, BadLine> {
     Ok(head)
 }
 
-/// True if JSON records follow the comments or the Markdown fence at the start of the input. A
-/// bracket alone is not enough, because a CSV row under the header `#id,name` may begin with one.
-fn is_commented_json(start: &[u8]) -> bool {
-    let is_kept = |byte: &u8| matches!(byte, b'\r' | b'\n') || !BLANK_BYTES.contains(byte);
-    let text: String = start.iter().copied().filter(is_kept).map(char::from).collect();
-
-    let mut rest = text.trim_start();
-    loop {
-        let comment = if rest.starts_with("/*") {
-            rest.split_once("*/")
-        } else if ["//", "#", "```"].iter().any(|marker| rest.starts_with(marker)) {
-            rest.split_once(['\r', '\n'])
-        } else {
-            None
-        };
-        let Some((_, after)) = comment else { break };
-        rest = after.trim_start();
-    }
-
-    let record = rest.strip_prefix('[').unwrap_or(rest).trim_start();
-    record.strip_prefix('{').is_some_and(|members| members.trim_start().starts_with('"'))
-}
-
 fn unreadable(error: io::Error) -> BadLine {
-    BadLine { line: 1, message: format!("cannot be read: {error}") }
+    BadLine { line: 1, message: hints::unreadable(&error) }
 }
 
-/// Checks that all of `text` can be decoded. The transcoder for `encoding` does not fail on invalid
-/// bytes but substitutes U+FFFD, so that character counts as an error.
-fn check_text(mut text: Text<'_>, encoding: Option<&'static Encoding>) -> Result<(), BadLine> {
+/// Checks that all of `text` can be decoded, because the detection of the CSV header cannot name the
+/// line of an invalid byte.
+fn check_text(mut text: impl BufRead) -> Result<(), BadLine> {
     let mut line = 1;
     loop {
-        let ready = text
-            .fill_buf()
-            .map_err(|error| BadLine { line, message: format!("{error}, or use --encoding") })?;
-        let length = ready.len();
-        if length == 0 {
-            return Ok(());
+        match text.skip_until(b'\n') {
+            Ok(0) => return Ok(()),
+            Ok(_) => line += 1,
+            Err(error) => return Err(BadLine { line, ..unreadable(error) }),
         }
-        for character in String::from_utf8_lossy(ready).chars() {
-            line += u64::from(character == '\n');
-            if let (char::REPLACEMENT_CHARACTER, Some(encoding)) = (character, encoding) {
-                let message = format!(
-                    "the text is not valid {}; use --encoding to name its encoding",
-                    encoding.name()
-                );
-                return Err(BadLine { line, message });
-            }
-        }
-        text.consume(length);
     }
 }

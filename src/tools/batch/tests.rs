@@ -104,6 +104,20 @@ fn csv_is_read_as_spreadsheets_save_it() {
 }
 
 #[test]
+fn replacement_character_is_valid_text() {
+    let expected = ["a  \"\u{fffd}\""];
+    for text in ["k,v\na,\u{fffd}", "{\"k\":\"a\",\"v\":\"\u{fffd}\"}"] {
+        let arguments = |encoding| format!("--key k --value v --encoding {encoding}");
+        let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+        assert_reads_every_form("--key k --value v", text, &expected);
+        assert_reads(&arguments("utf-8"), text, &expected);
+        assert_reads(&arguments("utf-16le"), little, &expected);
+        assert_reads(&arguments("gb18030"), encoding_rs::GB18030.encode(text).0, &expected);
+    }
+}
+
+#[test]
 fn csv_column_is_numeric_only_if_that_is_unambiguous() {
     for (option, [a, b], expected, warning) in [
         ("", ["1.50", ""], ["a  1.50", "b  null"], ""),
@@ -235,11 +249,16 @@ fn problems_are_reported_with_their_lines() {
         ("--key id", b"id,a,a\n1,2,3", "in:1: two columns"),
         ("--key id", b"id;a\n9,0072E+15;x", "in:2: the key column"),
         ("--key id", b"sku;a\n1;x", "has \"sku\", \"a\""),
-        ("--key id", b"id\n\xc3\xa9\n\xe9x", "in:3: byte 0xE9"),
-        ("--key id", b"id\n\xc1\xee\xf0\xe8\xf1\n", "or use --encoding"),
-        ("--key id", b"id\nRen\xe9", "or use --encoding"),
-        ("--from kvstore-csv", b"key,name\na,\xc1\xee\xf0\xe8\xf1\n", "or use --encoding"),
+        ("--key id", b"id\n\xc3\xa9\n\xe9x", "in:3: the text is not valid UTF-8"),
+        ("--key id", b"id\n\xc1\xee\xf0\xe8\xf1\n", "with --encoding"),
+        ("--key id", b"id\nRen\xe9", "with --encoding"),
+        ("--from kvstore-csv", b"key,name\na,\xc1\xee\xf0\xe8\xf1\n", "with --encoding"),
         ("--key id --encoding utf-8", b"id\n\xe9x", "in:2: the text is not valid"),
+        ("--key id --encoding shift_jis", b"id\n\x82", "in:2: the text is not valid Shift_JIS"),
+        ("--key id", b"\xff\xfei\0d\0\n\0\0\xd8a\0", "in:2: the text is not valid UTF-16LE"),
+        ("--key column1 --no-header", b"a\0\n\0", "in:1: the text starts with a zero byte"),
+        ("--key id", b"\n{\"id\":\"\xe9\"}", "in:2: column 8: the text is not valid UTF-8; name"),
+        ("", b"{\"key\":\"\xe9\"}", "with --encoding"),
         ("--key id", b"PK\x03\x04", "workbook"),
         ("--from consul", b"", "the input is empty"),
         ("--from consul", b"\n", "the input is empty"),
@@ -362,11 +381,14 @@ fn csv_row_of_totals_is_imported_with_one_warning() {
 }
 
 #[test]
-fn json_after_a_comment_is_not_mistaken_for_csv() {
+fn json_after_a_comment_is_rejected() {
     for comment in ["// name, id", "\u{feff}# users\r\n\r\n// more", "/* all\nusers */"] {
         for records in [r#"{"id":1}"#, "[\n {\n \"id\": 1}]"] {
-            for arguments in ["", "--key id", "--key id --records data", "--from map"] {
-                let messages = assert_reads(arguments, format!("{comment}\n{records}"), &[]);
+            let input = format!("{comment}\n{records}");
+            assert!(assert_reads("--key id", &input, &[]).contains("in:"), "{input}");
+
+            for arguments in ["", "--key id --from json", "--from map"] {
+                let messages = assert_reads(arguments, &input, &[]);
                 assert!(messages.contains("does not allow comments"), "{arguments}: {messages}");
             }
         }

@@ -77,7 +77,6 @@ async fn windows_text_encodings_are_decoded() {
             ("UTF-8 with a mark", [&b"\xef\xbb\xbf"[..], text.as_bytes()].concat()),
             ("UTF-16 LE", [b"\xff\xfe".to_vec(), utf16(text, u16::to_le_bytes)].concat()),
             ("UTF-16 BE", [b"\xfe\xff".to_vec(), utf16(text, u16::to_be_bytes)].concat()),
-            ("UTF-16 LE without a mark", utf16(text, u16::to_le_bytes)),
         ] {
             let answer = http.put(node.url(path)).body(body).send().await.expect("an answer");
             assert_eq!(answer.status(), 200, "{path}, {name}");
@@ -87,7 +86,7 @@ async fn windows_text_encodings_are_decoded() {
         if path.contains("json") {
             let refused = http.put(node.url(path)).body(latin.clone()).send().await;
             let refused = refused.expect("an answer").text().await.expect("a body");
-            assert!(refused.contains("at byte 1: byte 0xF6 is not UTF-8"), "{refused}");
+            assert!(refused.contains("line 1, column 2: the text is not valid UTF-8"), "{refused}");
             let declared = http.put(node.url(path)).body(latin);
             let declared = declared.header("content-type", "application/json; charset=ISO-8859-1");
             assert_eq!(declared.send().await.expect("an answer").status(), 200);

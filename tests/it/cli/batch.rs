@@ -72,7 +72,7 @@ async fn a_bad_line_is_named_after_everything_before_it_is_stored() {
     let name = file.display().to_string();
     let said = kvstore(&node, &["batch", &name], b"").failed(1);
     let place = format!(
-        "kvstore: {name}:2: column 9: byte 0xFF is not UTF-8; if the text uses a legacy encoding"
+        "kvstore: {name}:2: column 9: the text is not valid UTF-8; name its encoding with --encoding"
     );
     assert!(said.starts_with(&place), "{said}");
     assert!(said.ends_with(", after storing 1 entry\n"), "{said}");

@@ -32,7 +32,7 @@ async fn a_value_goes_in_as_argument_pipe_or_file_and_comes_back_byte_for_byte()
     cli(&["put", "bytes", &argument, "--raw"], b"").done();
     assert_eq!(cli(&["get", "bytes"], b"").out, b"\x00\xff\n");
     let refused = cli(&["put", "bytes", &argument], b"").failed(1);
-    assert!(refused.contains("not UTF-8") && refused.contains("bytes need --raw"), "{refused}");
+    assert!(refused.contains("zero byte") && refused.contains("bytes with --raw"), "{refused}");
     let missing = cli(&["put", "k", "@/no/such/file"], b"").failed(1);
     assert!(missing.contains("cannot read /no/such/file"), "{missing}");
 
@@ -49,11 +49,9 @@ async fn windows_text_encodings_are_accepted() {
     let document = "{\"city\": \"Köln\"}\r\n";
     let utf16: Vec<u8> = document.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let directory = tempfile::tempdir().expect("a temporary directory");
-    for saved in [
-        format!("\u{feff}{document}").into_bytes(),
-        [&[0xFF, 0xFE], utf16.as_slice()].concat(),
-        utf16,
-    ] {
+    for saved in
+        [format!("\u{feff}{document}").into_bytes(), [&[0xFF, 0xFE], utf16.as_slice()].concat()]
+    {
         let file = directory.path().join("city.json");
         std::fs::write(&file, &saved).expect("writable");
         kvstore(&node, &["put", "file", &format!("@{}", file.display())], b"").done();
@@ -63,7 +61,9 @@ async fn windows_text_encodings_are_accepted() {
         }
     }
     let refused = kvstore(&node, &["put", "k", "-"], b"{\"city\": \"K\xF6ln\"}").failed(1);
-    assert!(refused.contains("at byte 11: byte 0xF6 is not UTF-8; if the text"), "{refused}");
+    assert!(refused.contains("line 1, column 12: the text is not valid UTF-8"), "{refused}");
+    let refused = kvstore(&node, &["put", "k", "-"], &utf16).failed(1);
+    assert!(refused.contains("UTF-16 without a byte order mark"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
