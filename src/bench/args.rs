@@ -189,10 +189,8 @@ fn size(text: &str) -> Result<u64, String> {
 
 /// Parses a duration as the other commands do: a bare number means seconds.
 fn duration(text: &str) -> Result<Duration, String> {
-    let bare = text.bytes().all(|byte| byte.is_ascii_digit());
-    let text = if bare { format!("{text}s") } else { text.to_owned() };
-    kvstore_config::duration(&text)
-        .ok_or_else(|| "expected a whole number with ms, s, m or h, such as 5s".to_owned())
+    kvstore_config::duration(text, "s")
+        .ok_or_else(|| "expected a number with ms, s, m or h, such as 5s".to_owned())
 }
 
 /// The addresses of the servers.
@@ -414,7 +412,7 @@ mod tests {
             (&["--rate", "NaN"], "--rate"),
             (&["--rate", "0"], "--rate"),
             (&["--duration", "0s"], "--duration"),
-            (&["--duration", ""], "expected a whole number"),
+            (&["--duration", ""], "expected a number with ms"),
             (&["--rounds", "0"], "--rounds"),
             (&["--set", "a=b"], "--self"),
             (&["--self", "--server-pid", "1"], "cannot be used"),

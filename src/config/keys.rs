@@ -114,7 +114,8 @@ impl Key {
             Kind::Size(min, max, put) => {
                 value::size(text).filter(|n| within(min, max, n)).map(|n| put(settings, n))
             }
-            Kind::Duration(min, max, put) => value::duration(text)
+            // Spring ignores the case of a unit, so `5M` is five minutes.
+            Kind::Duration(min, max, put) => value::duration(&text.to_ascii_lowercase(), "ms")
                 .filter(|d| (u128::from(*min)..=u128::from(*max)).contains(&d.as_millis()))
                 .map(|d| put(settings, d)),
             Kind::Word(words, put) => words

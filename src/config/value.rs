@@ -11,54 +11,26 @@ use kvstore_core::cluster::is_name;
 
 use super::settings::Member;
 
-/// Units of sizes, the longest first so that `KB` is not read as `B`.
-const SIZES: [(&str, u64); 9] = [
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("tib", 1 << 40),
-    ("kb", 1 << 10),
-    ("mb", 1 << 20),
-    ("gb", 1 << 30),
-    ("tb", 1 << 40),
-    ("b", 1),
-];
-
-/// Duration units in microseconds. `us` and `ms` come before `s` because they end in `s`.
-const DURATIONS: [(&str, u64); 6] = [
-    ("us", 1),
-    ("ms", 1_000),
-    ("s", 1_000_000),
-    ("m", 60_000_000),
-    ("h", 3_600_000_000),
-    ("d", 86_400_000_000),
-];
-
-/// Reads a size in bytes: `100MB`, `4 KiB`, or a bare number.
+/// Parses a size in bytes: `100MB`, `1.5 GiB`, or a bare number.
 pub fn size(text: &str) -> Option<u64> {
-    with_unit(text, &SIZES, 1)
-}
-
-/// Reads a duration: `150ms`, `20s`, `5m`, `1h`, `1d`, a bare number of milliseconds, or as in ISO
-/// 8601: `PT5M`, `P1DT12H`.
-pub fn duration(text: &str) -> Option<Duration> {
-    if text.trim_start().starts_with(['P', 'p']) {
-        let span: jiff::Span = text.trim().parse().ok()?;
-        let days = jiff::SpanRelativeTo::days_are_24_hours();
-        return Duration::try_from(span.to_duration(days).ok()?).ok();
+    // parse-size 1.1 can overflow when it rounds a longer number.
+    if text.bytes().filter(u8::is_ascii_digit).count() > 19 {
+        return None;
     }
-    with_unit(text, &DURATIONS, 1_000).map(Duration::from_micros)
+    parse_size::Config::new().with_binary().parse_size(text.trim()).ok()
 }
 
-/// Parses an integer with a unit suffix. A number without a suffix is multiplied by `bare`. Returns
-/// `None` for invalid input or on overflow.
-fn with_unit(text: &str, units: &[(&str, u64)], bare: u64) -> Option<u64> {
-    let text = text.trim().to_ascii_lowercase();
-    let (number, unit) = units
-        .iter()
-        .find_map(|(name, unit)| text.strip_suffix(name).map(|number| (number, *unit)))
-        .unwrap_or((&text, bare));
-    count(number.trim_end())?.checked_mul(unit)
+/// Parses a duration with lower-case units (`150ms`, `1h30m`, `7d`) or in ISO 8601 (`PT5M`). A bare
+/// number has the unit `bare_unit`. Months and years are invalid, because their length varies.
+pub fn duration(text: &str, bare_unit: &str) -> Option<Duration> {
+    // jiff accepts a decimal comma, and would read `1,800s` as 1.8 seconds.
+    if text.contains(',') {
+        return None;
+    }
+
+    let unit = if count(text).is_some() { bare_unit } else { "" };
+    let span: jiff::Span = format!("{text}{unit}").parse().ok()?;
+    span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
 /// Parses an unsigned decimal integer, without a sign.
@@ -151,14 +123,17 @@ mod tests {
             ("4kib", 4096),
             ("100MB", 104_857_600),
             ("100 MB", 104_857_600),
+            ("100M", 104_857_600),
             ("1GB", 1 << 30),
+            ("1.5GB", 3 << 29),
             ("2TiB", 2 << 40),
         ] {
             assert_eq!(size(text), Some(bytes), "{text}");
         }
-        for text in ["", "MB", "-1MB", "1.5GB", "100MBB", "100 M", "99999999999TB", "0x10", "+5"] {
+        for text in ["", "MB", "-1MB", "1,500MB", "100MBB", "99999999999TB", "0x10", "+5"] {
             assert_eq!(size(text), None, "{text}");
         }
+        assert_eq!(size("184467440737095516155"), None);
     }
 
     #[test]
@@ -172,26 +147,32 @@ mod tests {
             ("300000", 300_000),
             ("0", 0),
             ("1500us", 1),
+            ("1.5s", 1_500),
+            ("1h30m", 5_400_000),
             ("PT5M", 300_000),
             ("pt0.5s", 500),
             ("P1DT1H30M", 91_800_000),
         ] {
-            assert_eq!(duration(text).map(|it| it.as_millis()), Some(millis), "{text}");
+            assert_eq!(duration(text, "ms").map(|it| it.as_millis()), Some(millis), "{text}");
         }
         for text in [
             "",
             "s",
             "-1s",
-            "1.5s",
-            "1w",
-            "5 minutes",
+            "1.5",
+            "1,800s",
+            "1M",
+            "1mo",
+            "1y",
+            "5m ago",
+            "18446744073709551615",
             "99999999999999999999s",
             "P1M",
             "-PT5M",
             "PT",
             "P",
         ] {
-            assert_eq!(duration(text), None, "{text}");
+            assert_eq!(duration(text, "ms"), None, "{text}");
         }
     }
 

@@ -248,6 +248,12 @@ fn yaml_indented_with_no_break_spaces_is_rejected() {
 }
 
 #[test]
+fn upper_case_m_means_minutes() {
+    let config = World::new().set("kvstore.check.interval=1M").load().base;
+    assert_eq!(config.check.interval, Some(Duration::from_mins(1)));
+}
+
+#[test]
 fn springs_durations_and_log_directory_are_read() {
     let yaml = "kvstore.compaction.interval: PT5M\nlogging.file.path: /var/log\nkvstore.storage.data-dir: ${user.home}/kv\n";
     let world = World::with(yaml).env("HOME", "/home/ada");

@@ -492,7 +492,7 @@ fn wrong_usage_is_exit_code_2_and_prints_nothing() {
         &["get", "k", "--output", "xml"],
         &["shard", "move-leader", "x", "n1"],
         &["node", "replace", "n1"],
-        &["cluster", "settings", "--replace-after", "1.5h"],
+        &["cluster", "settings", "--replace-after", "1.5s"],
         &["cluster", "settings", "--moves", "-1"],
         &["config", "--endpoint", "127.0.0.1:1", "--set", "server.port=1"],
         &["--set", "server.port=0", "get", "k"],
