@@ -49,17 +49,9 @@ impl TokenHash {
 
     /// Reads the hexadecimal form of [`fmt::Display`].
     pub fn parse(text: &str) -> Option<Self> {
-        let digits = text.as_bytes();
-        let is_lower = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
-        if digits.len() != 64 || !digits.iter().all(is_lower) {
-            return None;
-        }
-        let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
         let mut hash = [0; 32];
-        for (at, place) in hash.iter_mut().enumerate() {
-            *place = byte(at)?;
-        }
-        Some(Self(hash))
+        hex::decode_to_slice(text, &mut hash).ok()?;
+        (!text.contains(char::is_uppercase)).then_some(Self(hash))
     }
 
     /// The bytes of the hash.
@@ -78,7 +70,7 @@ impl TokenHash {
 
 impl fmt::Display for TokenHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

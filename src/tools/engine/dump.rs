@@ -1,6 +1,5 @@
 //! `engine dump`: exports everything that is readable, and reports on standard error what is not.
 
-use std::fmt::Write as _;
 use std::ops::Bound;
 
 use kvstore_core::error::Reason;
@@ -176,7 +175,7 @@ impl Export<'_> {
 /// Describes a lost range, in terms of the documents' keys unless `is_raw` is set.
 fn describe(range: &LostRange, is_raw: bool) -> String {
     let show = |key: &[u8]| match key {
-        _ if is_raw => Some(hex(key)),
+        _ if is_raw => Some(hex::encode(key)),
         [DOCUMENT, key @ ..] => Some(quote(key)),
         _ => None,
     };
@@ -265,21 +264,15 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
 
 fn raw_line(name: &str, entry: &RawEntry<'_>) -> Value {
     let RawEntry { key, seqno, kind, value, expires_at } = *entry;
-    let mut line = json!({ "engine": name, "write": seqno.0, "kind": kind, "key": hex(key) });
+    let mut line =
+        json!({ "engine": name, "write": seqno.0, "kind": kind, "key": hex::encode(key) });
     match kind {
-        "put" => line["value"] = hex(value).into(),
-        "delete-range" => line["end"] = hex(value).into(),
+        "put" => line["value"] = hex::encode(value).into(),
+        "delete-range" => line["end"] = hex::encode(value).into(),
         _ => {}
     }
     if let Some(at) = expires_at {
         line["expiresAt"] = at.as_millis().into();
     }
     line
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
