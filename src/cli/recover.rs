@@ -41,7 +41,7 @@ impl Recover {
         let kept = kept_settings(&old);
         let not_kept = lost_settings(&old, abandons_split);
 
-        let data = settings.base.storage.data_dir.display();
+        let data = settings.config.storage.data_dir.display();
         if self.form.is_json() {
             output.json(&json!({
                 "recovered": self.accept_loss,

@@ -18,10 +18,10 @@ pub(super) fn serve_by_default(args: ConfigArgs) -> Result<()> {
     let settings = args.load().map_err(Error::of_settings)?;
     if std::io::stdout().is_terminal() {
         // An invalid configuration is reported when the node starts.
-        let etcd = server::resolve_etcd_mode(&settings).ok().map(|settings| settings.etcd);
+        let etcd = server::resolve_etcd_mode(&settings).ok().map(|settings| settings.config.etcd);
         let etcd_port = etcd.filter(|etcd| etcd.enabled).map(|etcd| etcd.port);
         // Ignore a closed terminal.
-        let _ = writeln!(std::io::stderr(), "{}", greeting(&settings.base, etcd_port));
+        let _ = writeln!(std::io::stderr(), "{}", greeting(&settings.config, etcd_port));
     }
     run(&settings)
 }

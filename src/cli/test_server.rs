@@ -47,7 +47,7 @@ impl TestServerArgs {
         let log = directory.path().join("kvstore.log");
         let output = redirect_stdout(&log).map_err(Error::of_io("cannot create the log file"))?;
 
-        let scheme = if settings.base.security.dir.is_some() { "https" } else { "http" };
+        let scheme = if settings.config.security.dir.is_some() { "https" } else { "http" };
         let url = |address: SocketAddr| format!("{scheme}://{address}");
         let observe = |event| match event {
             StartupEvent::HandlesSignals => drop(thread::spawn(stop_on_input)),
@@ -92,7 +92,7 @@ impl TestServerArgs {
         };
 
         // An etcd port is an error outside etcd mode.
-        if config::load_settings(&sources)?.etcd.enabled {
+        if config::load_settings(&sources)?.config.etcd.enabled {
             sources.environment.push(variable("KVSTORE_ETCD_PORT", "0"));
         }
         Ok(config::load_settings(&sources)?.fitted_to_volume())

@@ -7,7 +7,7 @@ use super::names::{environment_name, is_service_link, nearest, strip_environment
 use super::problem::Origin;
 use super::sanitize::unquoted;
 use super::table::KEYS;
-use super::{CLIENT_ENVIRONMENT, NodeSettings, TEST_ENVIRONMENT, traces};
+use super::{CLIENT_ENVIRONMENT, Config, TEST_ENVIRONMENT, traces};
 
 /// Maximum number of elements in a list given as `NAME_0`, `NAME_1`, ...
 const LIST_ITEMS_MAX: usize = 1_024;
@@ -105,8 +105,8 @@ impl Layers {
     /// Such variables may be set for every process on the machine, so they must not prevent
     /// startup.
     fn is_meant_for_this_program(&mut self, name: &str, key: &Key, text: &str) -> bool {
-        let is_legal = !name.starts_with("OTEL_")
-            || key.apply(&mut NodeSettings::default(), unquoted(text)).is_ok();
+        let is_legal =
+            !name.starts_with("OTEL_") || key.apply(&mut Config::default(), unquoted(text)).is_ok();
         if !is_legal {
             let allowed = key.allowed();
             self.warnings

@@ -4,13 +4,14 @@
 //! A node that joins or restarts inherits the mode from its cluster, so the server applies the mode
 //! with [`NodeSettings::in_etcd_mode`] even if `kvstore.etcd.enabled` is not set.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use kvstore_core::cluster::Capability;
 
 use super::keys::show_size;
 use super::layers::row;
-use super::{ConfigError, KEYS, NodeSettings, Origin, Problem, Setting};
+use super::{Config, ConfigError, KEYS, NodeSettings, Origin, Problem, Setting};
 
 const ENABLED: &str = "kvstore.etcd.enabled";
 const PORT: &str = "kvstore.etcd.port";
@@ -23,7 +24,6 @@ const VALUE_BYTES: usize = 1_536 << 10;
 
 /// The settings of the etcd port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EtcdSettings {
     /// `kvstore.etcd.enabled`.
     pub enabled: bool,
@@ -31,6 +31,8 @@ pub struct EtcdSettings {
     pub port: u16,
     /// `kvstore.etcd.advertise-url`, if it is set.
     pub advertise_url: Option<String>,
+    /// `kvstore.etcd.metrics-address`, if it is set.
+    pub metrics_address: Option<SocketAddr>,
     /// `kvstore.etcd.progress-notify-interval`.
     pub progress_notify_interval: Duration,
 }
@@ -42,6 +44,7 @@ impl EtcdSettings {
             enabled: false,
             port: 0,
             advertise_url: None,
+            metrics_address: None,
             progress_notify_interval: Duration::ZERO,
         }
     }
@@ -49,7 +52,7 @@ impl EtcdSettings {
 
 impl Default for EtcdSettings {
     fn default() -> Self {
-        NodeSettings::default().etcd
+        Config::default().etcd
     }
 }
 
@@ -65,7 +68,7 @@ impl NodeSettings {
     ///
     /// Lists the settings that contradict the mode.
     pub fn in_etcd_mode(&self) -> Result<Self, ConfigError> {
-        if self.etcd.enabled {
+        if self.config.etcd.enabled {
             return Ok(self.clone());
         }
 
@@ -81,7 +84,7 @@ impl NodeSettings {
             return Err(ConfigError { problems });
         }
 
-        let value_bytes = VALUE_BYTES.min(self.base.limits.request_size);
+        let value_bytes = VALUE_BYTES.min(self.config.limits.request_size);
         for (key, text) in [
             ("kvstore.limits.value-size", show_size(value_bytes as u64)),
             ("kvstore.watch.history-time", "1h".to_owned()),
@@ -96,14 +99,14 @@ impl NodeSettings {
 
     fn derive(&mut self, key: &str, text: String, source: &'static str) {
         let index = row(key).expect("the table has the key");
-        KEYS[index].apply(self, &text).expect("the value is within the key's bounds");
+        KEYS[index].apply(&mut self.config, &text).expect("the value is within the key's bounds");
         self.listing[index].value = text;
         self.listing[index].origin = Origin::Found(source);
     }
 
     fn etcd_conflicts(&self) -> Vec<Problem> {
-        let config = &self.base;
-        let port = self.etcd.port;
+        let config = &self.config;
+        let port = config.etcd.port;
         let is_port_taken =
             port == config.server.port || config.grpc.enabled && port == config.grpc.port;
         let needed_version = Capability::EtcdMode.since();
@@ -168,7 +171,7 @@ mod tests {
     }
 
     fn limits(loaded: &NodeSettings) -> (usize, Duration, u64) {
-        let config = &loaded.base;
+        let config = &loaded.config;
         (config.limits.value_size, config.watch.history_time, config.watch.history_size)
     }
 
@@ -191,8 +194,11 @@ mod tests {
         let inherited = loaded(&[]).expect("valid").in_etcd_mode().expect("no conflicts");
         let explicit = loaded(&[ON]).expect("valid").fitted_to_volume();
 
-        assert_eq!(inherited.base, explicit.base);
-        assert_eq!(inherited.etcd, EtcdSettings { enabled: true, ..EtcdSettings::default() });
+        assert_eq!(inherited.config, explicit.config);
+        assert_eq!(
+            inherited.config.etcd,
+            EtcdSettings { enabled: true, ..EtcdSettings::default() }
+        );
         assert_eq!(inherited.explicit_etcd_setting(), None);
     }
 
@@ -218,7 +224,8 @@ mod tests {
     fn etcd_port_settings_are_parsed_and_bounded() {
         let url = "kvstore.etcd.advertise-url=https://etcd.example:443";
         let interval = "kvstore.etcd.progress-notify-interval=100ms";
-        let settings = loaded(&[ON, "kvstore.etcd.port=0", url, interval]).expect("valid").etcd;
+        let settings =
+            loaded(&[ON, "kvstore.etcd.port=0", url, interval]).expect("valid").config.etcd;
         assert_eq!(settings.port, 0);
         assert_eq!(settings.advertise_url.as_deref(), Some("https://etcd.example:443"));
         assert_eq!(settings.progress_notify_interval, Duration::from_millis(100));

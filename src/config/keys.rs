@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::sanitize::unquoted;
-use super::settings::LogLevel;
-use super::{NodeSettings, value};
+use super::settings::{Config, LogLevel};
+use super::value;
 
 /// A configuration key.
 pub struct Key {
@@ -32,20 +32,20 @@ pub struct Key {
 /// configuration. Bounds are inclusive, and the bounds of durations are in milliseconds.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
-    Switch(fn(&mut NodeSettings, bool)),
-    Count(u64, u64, fn(&mut NodeSettings, u64)),
-    Size(u64, u64, fn(&mut NodeSettings, u64)),
-    Duration(u64, u64, fn(&mut NodeSettings, Duration)),
+    Switch(fn(&mut Config, bool)),
+    Count(u64, u64, fn(&mut Config, u64)),
+    Size(u64, u64, fn(&mut Config, u64)),
+    Duration(u64, u64, fn(&mut Config, Duration)),
     /// One of a fixed set of words, case-insensitive.
-    Word(&'static [&'static str], fn(&mut NodeSettings, &str)),
-    Level(fn(&mut NodeSettings, LogLevel)),
-    Address(fn(&mut NodeSettings, IpAddr)),
+    Word(&'static [&'static str], fn(&mut Config, &str)),
+    Level(fn(&mut Config, LogLevel)),
+    Address(fn(&mut Config, IpAddr)),
     /// A path, and whether it is required.
-    Path(bool, fn(&mut NodeSettings, Option<PathBuf>)),
+    Path(bool, fn(&mut Config, Option<PathBuf>)),
     /// Text: a description of the allowed format, a validator and a setter.
-    Text(&'static str, fn(&str) -> bool, fn(&mut NodeSettings, &str)),
+    Text(&'static str, fn(&str) -> bool, fn(&mut Config, &str)),
     /// A list: a description of the allowed item format, an item validator and a setter.
-    List(&'static str, fn(&str) -> bool, fn(&mut NodeSettings, Vec<String>)),
+    List(&'static str, fn(&str) -> bool, fn(&mut Config, Vec<String>)),
 }
 
 /// A validation error: a description of the allowed values, and a "did you mean" suggestion.
@@ -103,36 +103,36 @@ impl Key {
         }
     }
 
-    /// Parses and validates `text`, and stores the value in `settings`.
-    pub(super) fn apply(&self, settings: &mut NodeSettings, text: &str) -> Result<(), NotAllowed> {
+    /// Parses and validates `text`, and stores the value in `config`.
+    pub(super) fn apply(&self, config: &mut Config, text: &str) -> Result<(), NotAllowed> {
         let within = |min: &u64, max: &u64, n: &u64| (*min..=*max).contains(n);
         let done = match &self.kind {
-            Kind::Switch(put) => value::switch(text).map(|on| put(settings, on)),
+            Kind::Switch(put) => value::switch(text).map(|on| put(config, on)),
             Kind::Count(min, max, put) => {
-                value::count(text).filter(|n| within(min, max, n)).map(|n| put(settings, n))
+                value::count(text).filter(|n| within(min, max, n)).map(|n| put(config, n))
             }
             Kind::Size(min, max, put) => {
-                value::size(text).filter(|n| within(min, max, n)).map(|n| put(settings, n))
+                value::size(text).filter(|n| within(min, max, n)).map(|n| put(config, n))
             }
             // Spring ignores the case of a unit, so `5M` is five minutes.
             Kind::Duration(min, max, put) => value::duration(&text.to_ascii_lowercase(), "ms")
                 .filter(|d| (u128::from(*min)..=u128::from(*max)).contains(&d.as_millis()))
-                .map(|d| put(settings, d)),
+                .map(|d| put(config, d)),
             Kind::Word(words, put) => words
                 .iter()
                 .find(|word| word.eq_ignore_ascii_case(text))
-                .map(|word| put(settings, word)),
-            Kind::Level(put) => level(text).map(|level| put(settings, level)),
-            Kind::Address(put) => value::address(text).map(|address| put(settings, address)),
+                .map(|word| put(config, word)),
+            Kind::Level(put) => level(text).map(|level| put(config, level)),
+            Kind::Address(put) => value::address(text).map(|address| put(config, address)),
             Kind::Path(must, put) => {
                 let path = (!text.is_empty()).then(|| text.into());
-                (path.is_some() || !must).then(|| put(settings, path))
+                (path.is_some() || !must).then(|| put(config, path))
             }
-            Kind::Text(_, check, put) => check(text).then(|| put(settings, text)),
+            Kind::Text(_, check, put) => check(text).then(|| put(config, text)),
             Kind::List(_, check, put) => {
                 let items: Vec<String> =
                     value::list(text).iter().map(|item| unquoted(item).to_owned()).collect();
-                items.iter().all(|item| check(item)).then(|| put(settings, items))
+                items.iter().all(|item| check(item)).then(|| put(config, items))
             }
         };
         done.ok_or_else(|| NotAllowed { allowed: self.allowed(), suggestion: self.suggest(text) })

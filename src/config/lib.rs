@@ -13,14 +13,12 @@
 //! environment and the working directory, so that tests need no global state.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 mod cgroups;
 mod check;
 mod environment;
 mod etcd;
-mod explicit;
 mod files;
 mod heartbeat;
 mod json;
@@ -122,25 +120,11 @@ pub struct Setting {
     pub ignored: Option<&'static str>,
 }
 
-/// The complete, valid configuration of a node.
+/// The complete, valid configuration of a node, with the origin of each value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSettings {
-    /// The settings of the released [`Config`], which cannot gain fields.
-    pub base: Config,
-    /// `kvstore.cluster.initial-state`.
-    pub initial_state: InitialState,
-    /// `kvstore.security.client-certificates`.
-    pub client_certificates: ClientCertificates,
-    /// `kvstore.storage.encryption.key-files`.
-    pub encryption_key_files: Vec<String>,
-    /// `kvstore.storage.encryption.rate`, in bytes per second.
-    pub encryption_rate: u64,
-    /// `kvstore.backup.allow-plaintext`.
-    pub allow_plaintext_backups: bool,
-    /// `kvstore.etcd.*`.
-    pub etcd: EtcdSettings,
-    /// `kvstore.etcd.metrics-address`, if it is set.
-    pub etcd_metrics_address: Option<SocketAddr>,
+    /// The typed values.
+    pub config: Config,
     /// All values as text with their origin: the keys in the order of [`KEYS`], then loggers, then
     /// ignored keys.
     pub listing: Vec<Setting>,
@@ -151,26 +135,22 @@ pub struct NodeSettings {
 }
 
 impl Default for NodeSettings {
-    /// Returns the documented defaults, which the key table writes over placeholder values.
+    /// Returns the documented defaults.
     fn default() -> Self {
-        let mut settings = Self {
-            base: Config::blank(),
-            initial_state: InitialState::New,
-            client_certificates: ClientCertificates::Optional,
-            encryption_key_files: Vec::new(),
-            encryption_rate: 0,
-            allow_plaintext_backups: false,
-            etcd: EtcdSettings::blank(),
-            etcd_metrics_address: None,
+        Self {
+            config: Config::default(),
             listing: listing(HashMap::new()),
             notes: Vec::new(),
             warnings: Vec::new(),
-        };
-
-        for key in KEYS {
-            key.apply(&mut settings, key.default).expect("every default value is valid");
         }
-        settings
+    }
+}
+
+impl NodeSettings {
+    /// True unless the user has set `key`. A value that the node derives counts as a default.
+    pub fn is_default(&self, key: &str) -> bool {
+        let index = row(key).expect("the table has the key");
+        matches!(self.listing[index].origin, Origin::Default | Origin::Found(_))
     }
 }
 
@@ -208,7 +188,7 @@ pub fn load_settings(sources: &Sources) -> Result<NodeSettings, ConfigError> {
         let resolved = resolved.and_then(|text| {
             if effective { normalize_value(item, text, sources, &mut warnings) } else { Ok(text) }
         });
-        match resolved.and_then(|text| apply(&mut settings, item, &text).map(|()| text)) {
+        match resolved.and_then(|text| apply(&mut settings.config, item, &text).map(|()| text)) {
             Ok(_) if item.ignored == Some(layers::UNRELATED_KEY_REASON) => {}
             Ok(text) => {
                 values.insert(item.target.clone(), setting(item, &text));
@@ -225,25 +205,25 @@ pub fn load_settings(sources: &Sources) -> Result<NodeSettings, ConfigError> {
         }
     }
 
-    traces::resolve(&mut settings.base.traces, &mut values, sources, &mut warnings);
+    traces::resolve(&mut settings.config.traces, &mut values, sources, &mut warnings);
 
     let is_set = |key: &str| row(key).is_some_and(|index| last.contains_key(&Target::Key(index)));
-    let budgets = memory::derive_budgets(&settings.base, sources.memory, is_set);
-    let heartbeat = heartbeat::derive(&settings.base, is_set);
+    let budgets = memory::derive_budgets(&settings.config, sources.memory, is_set);
+    let heartbeat = heartbeat::derive(&settings.config, is_set);
     for DerivedSetting { key, text, origin } in budgets.into_iter().chain(heartbeat) {
         let index = row(key).expect("the table has the key");
         KEYS[index]
-            .apply(&mut settings, &text)
+            .apply(&mut settings.config, &text)
             .expect("derived values are within the bounds of their keys");
         let setting = Setting { key: key.to_owned(), value: text, origin, ignored: None };
         values.insert(Target::Key(index), setting);
     }
-    warnings.extend(memory::warn(&settings.base, sources.memory));
+    warnings.extend(memory::warn(&settings.config, sources.memory));
 
     let is_bad = |key: &str| row(key).is_some_and(|index| bad.contains(&Target::Key(index)));
-    let mut conflicts = check::conflicts(&settings, &is_bad);
+    let mut conflicts = check::conflicts(&settings.config, &is_bad);
     if conflicts.is_empty() && !is_bad("kvstore.cluster.secret-file") {
-        conflicts.extend(check::read_secret(&mut settings.base, &sources.working_dir).err());
+        conflicts.extend(check::read_secret(&mut settings.config, &sources.working_dir).err());
     }
     for (key, message) in conflicts {
         let value = row(key).and_then(|index| values.get(&Target::Key(index)));
@@ -254,10 +234,10 @@ pub fn load_settings(sources: &Sources) -> Result<NodeSettings, ConfigError> {
         return Err(ConfigError { problems });
     }
 
-    log_file::resolve(&mut settings.base, &sources.working_dir, is_set);
+    log_file::resolve(&mut settings.config, &sources.working_dir, is_set);
 
     let settings = NodeSettings { listing: listing(values), notes, warnings, ..settings };
-    if settings.etcd.enabled { settings.with_etcd_defaults() } else { Ok(settings) }
+    if settings.config.etcd.enabled { settings.with_etcd_defaults() } else { Ok(settings) }
 }
 
 /// Resolves a placeholder name to an environment variable, or else to a key's value in any layer,
@@ -339,8 +319,8 @@ fn normalize_value(
     path
 }
 
-/// Parses and validates the value `text` of one setting, and stores it in `settings`.
-fn apply(settings: &mut NodeSettings, item: &Item, text: &str) -> Result<(), String> {
+/// Parses and validates the value `text` of one setting, and stores it in `config`.
+fn apply(config: &mut Config, item: &Item, text: &str) -> Result<(), String> {
     let refuse = |secret: bool, not: keys::NotAllowed| {
         let value =
             if secret { "the value".to_owned() } else { format!("\"{}\"", names::shown(text)) };
@@ -350,7 +330,7 @@ fn apply(settings: &mut NodeSettings, item: &Item, text: &str) -> Result<(), Str
     match &item.target {
         Target::Key(index) => {
             let key = &KEYS[*index];
-            key.apply(settings, text.trim()).map_err(|not| refuse(key.secret, not))
+            key.apply(config, text.trim()).map_err(|not| refuse(key.secret, not))
         }
         Target::Logger(logger) => {
             let level = keys::level(text.trim()).ok_or_else(|| {
@@ -362,8 +342,8 @@ fn apply(settings: &mut NodeSettings, item: &Item, text: &str) -> Result<(), Str
                     keys::NotAllowed { allowed, suggestion: suggestion.map(str::to_owned) },
                 )
             })?;
-            settings.base.logging.levels.retain(|(known, _)| known != logger);
-            settings.base.logging.levels.push((logger.clone(), level));
+            config.logging.levels.retain(|(known, _)| known != logger);
+            config.logging.levels.push((logger.clone(), level));
             Ok(())
         }
         Target::Foreign(_) => Ok(()),

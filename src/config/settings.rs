@@ -5,9 +5,6 @@
 //! defines each key's description, default and bounds, and loaded values have been validated
 //! against those bounds.
 //!
-//! These structs are released and cannot gain fields. New settings belong in
-//! [`NodeSettings`](super::NodeSettings).
-//!
 //! Invariant: a [`Config`] comes from [`Config::default`] or from loading. A section's
 //! `Default` is only a blank value for the table to fill in, and does not hold the documented
 //! defaults.
@@ -19,6 +16,7 @@ use std::time::Duration;
 
 use kvstore_core::cluster::KeyGroups;
 
+use super::etcd::EtcdSettings;
 use super::memory::Memory;
 
 /// Defines an enum for a setting with a fixed set of values, with conversions to and from strings.
@@ -223,6 +221,8 @@ pub struct Config {
     pub count_downtime: bool,
     /// `kvstore.cors.*`.
     pub cors: Cors,
+    /// `kvstore.etcd.*`.
+    pub etcd: EtcdSettings,
     /// `kvstore.traces.*`.
     pub traces: Traces,
     /// `kvstore.backup.*`.
@@ -315,6 +315,10 @@ pub struct Storage {
     pub block_cache_max_size: usize,
     /// `disk-free-min`: the free disk space below which writes are rejected and health is `DOWN`.
     pub disk_free_min: u64,
+    /// `encryption.key-files`: the files with the encryption keys, the active key first.
+    pub encryption_key_files: Vec<String>,
+    /// `encryption.rate`: the rate limit for converting existing files, in bytes per second.
+    pub encryption_rate: u64,
 }
 
 /// `kvstore.compaction.*`.
@@ -406,6 +410,8 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// `join`: `host:port` of nodes of an existing cluster.
     pub join: Vec<String>,
+    /// `initial-state`: whether this node may create a cluster.
+    pub initial_state: InitialState,
     /// `secret`, or the first secret in `secret-file`: the shared secret with which peers
     /// authenticate each other; empty if there is none.
     pub secret: String,
@@ -439,6 +445,7 @@ impl std::fmt::Debug for Cluster {
         f.debug_struct("Cluster")
             .field("members", &self.members)
             .field("join", &self.join)
+            .field("initial_state", &self.initial_state)
             .field("secret", &secret)
             .field("secret_file", &self.secret_file)
             .field("insecure", &self.insecure)
@@ -580,6 +587,8 @@ pub struct Backup {
     /// `key-file`: the file with the encryption key for scheduled backups; `None` (empty) disables
     /// encryption.
     pub key_file: Option<PathBuf>,
+    /// `allow-plaintext`: true if an encrypted node may write unencrypted backups.
+    pub allow_plaintext: bool,
     /// `rate`: this node's read rate limit across all backups, in bytes per second.
     pub rate: u64,
 }
@@ -604,6 +613,8 @@ pub struct Security {
     pub required: bool,
     /// `peer-certificates`: true if peers use mutual TLS, with certificates issued by `ca.crt`.
     pub peer_certificates: bool,
+    /// `client-certificates`: whether clients need a certificate.
+    pub client_certificates: ClientCertificates,
     /// `jwt`: the trusted JWT issuer.
     pub jwt: Jwt,
     /// `jwt.jwks-url`: the URL of the issuer's public keys; if empty, they are read from `jwks.json`.
@@ -651,6 +662,7 @@ impl Config {
             slow: None,
             count_downtime: false,
             cors: Cors::default(),
+            etcd: EtcdSettings::blank(),
             traces: Traces::default(),
             backup: Backup::default(),
             check: Check::default(),

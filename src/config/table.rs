@@ -1,6 +1,6 @@
 //! The table of all configuration keys, assembled from one module per topic.
 //!
-//! To add a key, add a field to [`NodeSettings`] and an entry in the topic's module. The entry's
+//! To add a key, add a field to [`Config`] and an entry in the topic's module. The entry's
 //! description appears in the generated configuration reference. Each entry has a typed setter, so
 //! it cannot fill a field of the wrong type. A test sets every key to its minimum and maximum, which
 //! guarantees that the integer conversion in [`narrow`] cannot fail.
@@ -19,7 +19,6 @@ mod traces;
 use std::time::Duration;
 
 pub(super) use self::legacy::{FOREIGN, REFUSED};
-use super::NodeSettings;
 use super::keys::{Key, Kind};
 use super::settings::Config;
 
@@ -101,6 +100,10 @@ fn is_non_empty(text: &str) -> bool {
 impl Default for Config {
     /// Returns a configuration in which every setting has its default value.
     fn default() -> Self {
-        NodeSettings::default().base
+        let mut config = Self::blank();
+        for key in KEYS {
+            key.apply(&mut config, key.default).expect("every default value is valid");
+        }
+        config
     }
 }

@@ -77,17 +77,17 @@ fn shown(loaded: &NodeSettings, key: &str) -> (String, String) {
 #[test]
 fn every_row_of_the_table_takes_its_default_and_its_bounds() {
     for key in KEYS {
-        let mut settings = NodeSettings::default();
-        assert!(key.apply(&mut settings, key.default).is_ok(), "default of {}", key.path);
+        let mut config = Config::default();
+        assert!(key.apply(&mut config, key.default).is_ok(), "default of {}", key.path);
         let (keys::Kind::Count(min, max, _)
         | keys::Kind::Size(min, max, _)
         | keys::Kind::Duration(min, max, _)) = key.kind
         else {
             continue;
         };
-        assert!(key.apply(&mut settings, &min.to_string()).is_ok(), "minimum of {}", key.path);
-        assert!(key.apply(&mut settings, &max.to_string()).is_ok(), "maximum of {}", key.path);
-        assert!(key.apply(&mut settings, &(max + 1).to_string()).is_err(), "above {}", key.path);
+        assert!(key.apply(&mut config, &min.to_string()).is_ok(), "minimum of {}", key.path);
+        assert!(key.apply(&mut config, &max.to_string()).is_ok(), "maximum of {}", key.path);
+        assert!(key.apply(&mut config, &(max + 1).to_string()).is_err(), "above {}", key.path);
     }
 }
 
@@ -115,7 +115,7 @@ fn loaded_defaults() -> Config {
 #[test]
 fn empty_configuration_uses_the_documented_defaults() {
     let loaded = World::new().load();
-    let config = &loaded.base;
+    let config = &loaded.config;
     assert_eq!(config, &loaded_defaults());
     assert_eq!(config.server.address, IpAddr::V4(Ipv4Addr::LOCALHOST));
     assert_eq!((config.server.port, config.grpc.port), (8080, 9090));
@@ -142,7 +142,7 @@ fn each_layer_wins_over_the_one_before() {
     assert_eq!(shards(&world), ("5".into(), "environment KVSTORE_HASHRING_SHARDS".into()));
     world = world.set("kvstore.hash-ring.shards=6").set("kvstore.hashRing.shards=7");
     assert_eq!(shards(&world), ("7".into(), "--set".into()));
-    assert_eq!(world.load().base.hash_ring.replication_factor, 2, "the file still counts");
+    assert_eq!(world.load().config.hash_ring.replication_factor, 2, "the file still counts");
 }
 
 #[test]
@@ -151,14 +151,14 @@ fn profile_comes_from_flag_then_environment_then_file() {
         .file("application-a.yml", "kvstore.node.id: a\n")
         .file("application-b.yml", "kvstore.node.id: b\n")
         .file("application-c.yml", "kvstore.node.id: c\n");
-    assert_eq!(world.load().base.node.id, "a");
+    assert_eq!(world.load().config.node.id, "a");
     let world = world.env("SPRING_PROFILES_ACTIVE", "b");
-    assert_eq!(world.load().base.node.id, "b");
+    assert_eq!(world.load().config.node.id, "b");
     let world = world.profile("c");
-    assert_eq!(world.load().base.node.id, "c");
+    assert_eq!(world.load().config.node.id, "c");
     let world = world.profile("nowhere");
     let loaded = world.load();
-    assert_eq!(loaded.base.node.id, "node1");
+    assert_eq!(loaded.config.node.id, "node1");
     assert!(
         loaded
             .warnings
@@ -184,7 +184,7 @@ fn the_three_node_script_of_the_readme_works() {
         .env("KVSTORE_CLUSTER_SECRET", "hunter2")
         .env("KVSTORE_CLUSTER_INSECURE", "true")
         .env("KVSTORE_CLUSTER_MEMBERS", members);
-    let config = world.load().base;
+    let config = world.load().config;
     assert_eq!((config.node.id.as_str(), config.node.host.as_str()), ("n1", "10.0.0.1"));
     assert_eq!((config.server.port, config.server.address.to_string()), (8081, "0.0.0.0".into()));
     assert_eq!(config.storage.data_dir, PathBuf::from("/data/n1"));
@@ -210,7 +210,7 @@ fn legacy_spring_file_loads_unchanged() {
          name: logs/kvstore.log\n    max-size: 10MB\n",
     );
     let loaded = world.load();
-    let config = &loaded.base;
+    let config = &loaded.config;
     assert_eq!(config.raft.election_timeout, Duration::from_secs(5));
     assert_eq!(config.compaction.interval, Duration::from_mins(5));
     assert_eq!(config.storage.data_dir, PathBuf::from("./data/node1"));
@@ -240,13 +240,13 @@ fn relaxed_names_lists_and_elements_are_understood() {
         "KVSTORE.Cluster.JOIN: 'a:1,b:2'\n",
     ] {
         let world = World::with(yaml).env("NODE_HOST", "c");
-        assert_eq!(world.load().base.cluster.join, ["a:1", "b:2"], "{yaml}");
+        assert_eq!(world.load().config.cluster.join, ["a:1", "b:2"], "{yaml}");
     }
     let world = World::new()
         .env("KVSTORE_CLUSTER_JOIN_1", "b:2")
         .env("KVSTORE_CLUSTER_JOIN_0", "a:1")
         .env("NODE_HOST", "c");
-    assert_eq!(world.load().base.cluster.join, ["a:1", "b:2"]);
+    assert_eq!(world.load().config.cluster.join, ["a:1", "b:2"]);
     let refusal = World::new().env("KVSTORE_CLUSTER_JOIN_1", "b:2").refusal();
     assert!(refusal.contains("numbered from _0"), "{refusal}");
 }
@@ -264,7 +264,7 @@ fn environment_supports_relaxed_names_and_aliases_and_ignores_unrelated_variable
         .env("KVSTORE_SERVICE_HOST", "10.0.0.7")
         .env("LOGGING_LEVEL_ROOT", "warn")
         .env("LOGGING_LEVEL_KVSTORE_RAFT", "DEBUG");
-    let config = world.load().base;
+    let config = world.load().config;
     assert_eq!(config.node.id, "strong");
     assert_eq!(config.storage.data_dir, PathBuf::from("/d"));
     assert_eq!(config.grpc.port, 9090);
@@ -312,7 +312,7 @@ environment KVSTORE_CLUSTER_SECRET: the value is not allowed: text of at most 10
 
 #[test]
 fn placement_settings_are_parsed_and_validated() {
-    let config = World::new().load().base;
+    let config = World::new().load().config;
     assert_eq!((config.node.weight, config.node.zone), (100, None));
     assert_eq!(config.cluster.replace_after, Some(Duration::from_mins(30)));
     assert_eq!(config.cluster.move_rate.map(NonZeroU64::get), Some(64 << 20));
@@ -322,7 +322,7 @@ fn placement_settings_are_parsed_and_validated() {
         "kvstore:\n  node: { zone: rack-7, weight: 250 }\n  \
          cluster: { replace-after: 0, move-rate: 0 }\n  raft: { follower-reads: off }\n",
     );
-    let config = world.load().base;
+    let config = world.load().config;
     assert_eq!((config.node.weight, config.node.zone.as_deref()), (250, Some("rack-7")));
     assert_eq!((config.cluster.replace_after, config.cluster.move_rate), (None, None));
     assert!(!config.raft.follower_reads);
@@ -445,14 +445,14 @@ fn etcd_metrics_for_other_hosts_need_insecure_even_on_a_secured_node() {
 fn secrets_are_never_shown() {
     let world = World::with("kvstore.cluster.secret: hunter2\n");
     let loaded = world.load();
-    assert_eq!(loaded.base.cluster.secret, "hunter2");
+    assert_eq!(loaded.config.cluster.secret, "hunter2");
     assert_eq!(shown(&loaded, "kvstore.cluster.secret").0, MASK);
     assert!(!format!("{loaded:?}").contains("hunter2"));
 
     let world = World::with("kvstore.cluster.secret-file: key\n")
         .file("key", "\u{feff}# prod\r\nhunter2\nmore\n");
     let loaded = world.load();
-    assert_eq!(loaded.base.cluster.secret, "hunter2");
+    assert_eq!(loaded.config.cluster.secret, "hunter2");
     assert!(!format!("{loaded:?}").contains("hunter2"));
 
     for (text, why) in
@@ -478,16 +478,16 @@ fn budgets_are_derived_from_memory_unless_set() {
     let owned = |value: &str, origin: &str| (value.to_owned(), origin.to_owned());
 
     let large = with(found(24_105, false), &[]);
-    assert_eq!(large.base, loaded_defaults());
+    assert_eq!(large.config, loaded_defaults());
     assert!(large.warnings.is_empty(), "{:?}", large.warnings);
 
     let small = with(found(256, true), &[]);
     assert_eq!(shown(&small, "kvstore.memory"), owned("256MB", "limit of the container"));
     assert_eq!(shown(&small, memtable), owned("8MB", "kvstore.memory"));
-    assert_eq!(small.base.storage.memtable_max_size, 8 << 20);
+    assert_eq!(small.config.storage.memtable_max_size, 8 << 20);
     assert_eq!(shown(&small, cache), owned("20MB", "kvstore.memory"));
-    assert_eq!(small.base.limits.in_flight_size, 41 << 20);
-    assert_eq!(small.base.http2.connections_max, 819);
+    assert_eq!(small.config.limits.in_flight_size, 41 << 20);
+    assert_eq!(small.config.http2.connections_max, 819);
     assert_eq!(shown(&with(found(1000, false), &[]), "kvstore.memory").1, "machine");
 
     let set = with(found(256, true), &["kvstore.storage.memtable.max-size=100MB"]);
@@ -507,26 +507,26 @@ fn a_file_that_is_named_has_to_exist_and_be_readable() {
     let world = World::new().config("missing.yml");
     assert!(world.refusal().starts_with("missing.yml: cannot be read: "), "{}", world.refusal());
     let world = World::new().file("other.yml", "kvstore.node.id: x\n").config("other.yml");
-    assert_eq!(world.load().base.node.id, "x");
+    assert_eq!(world.load().config.node.id, "x");
     let refusal = World::with(&" ".repeat((1 << 20) + 1)).refusal();
     assert!(refusal.contains("larger than 1048576 bytes"), "{refusal}");
     let refusal = World::with("a: [\n").refusal();
     assert!(refusal.starts_with("application.yml:") && refusal.contains("not YAML"), "{refusal}");
     let world = World::new().file("application.yaml", "kvstore.node.id: y\n");
-    assert_eq!(world.load().base.node.id, "y");
+    assert_eq!(world.load().config.node.id, "y");
 }
 
 #[test]
 fn a_placeholder_that_is_overridden_need_not_resolve() {
     let world = World::with("kvstore.node.id: ${NOBODY}\n").set("kvstore.node.id=n7");
-    assert_eq!(world.load().base.node.id, "n7");
+    assert_eq!(world.load().config.node.id, "n7");
 }
 
 proptest! {
     #[test]
     fn arbitrary_values_never_panic(row in 0..KEYS.len(), text in "\\PC{0,40}") {
-        let mut settings = NodeSettings::default();
-        let _ = KEYS[row].apply(&mut settings, &text);
+        let mut config = Config::default();
+        let _ = KEYS[row].apply(&mut config, &text);
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl NodeSettings {
     }
 
     fn archived_history_limits_on(&self, volume_bytes: Option<u64>) -> (Duration, u64) {
-        let watch = &self.base.watch;
+        let watch = &self.config.watch;
         let raised_bytes = volume_bytes.map_or(0, |bytes| bytes / self.history_divisor());
 
         let mut limits = (watch.history_time, watch.history_size);
@@ -56,7 +56,7 @@ impl NodeSettings {
 
     /// Returns the size of the data directory's volume, if it is known and the engine uses it.
     fn volume_bytes(&self) -> Option<u64> {
-        let storage = &self.base.storage;
+        let storage = &self.config.storage;
         let directory = std::path::absolute(&storage.data_dir).unwrap_or_default();
 
         // The data directory may not exist yet. Some network file systems report a size of zero.
@@ -67,19 +67,14 @@ impl NodeSettings {
     /// The change logs of all shards may take a quarter of the volume. etcd mode has one shard,
     /// whose change log shares that quarter with the revision index.
     fn history_divisor(&self) -> u64 {
-        if self.etcd.enabled {
+        if self.config.etcd.enabled {
             return 8;
         }
-        4 * u64::from(self.base.hash_ring.shards).max(16)
-    }
-
-    pub(super) fn is_default(&self, key: &str) -> bool {
-        let index = row(key).expect("the table has the key");
-        matches!(self.listing[index].origin, Origin::Default | Origin::Found(_))
+        4 * u64::from(self.config.hash_ring.shards).max(16)
     }
 
     fn fit_to(&mut self, volume_bytes: u64) {
-        let config = &self.base;
+        let config = &self.config;
         let (storage, raft) = (&config.storage, &config.raft);
         let divisors = [
             ("kvstore.storage.disk-free-min", storage.disk_free_min, 8),
@@ -95,7 +90,7 @@ impl NodeSettings {
             let is_default = self.is_default(key);
             let text = show_size(bytes);
             // A size is out of range only on a volume of a few megabytes, which cannot hold a node.
-            if is_default && bytes < current && KEYS[index].apply(self, &text).is_ok() {
+            if is_default && bytes < current && KEYS[index].apply(&mut self.config, &text).is_ok() {
                 self.listing[index].value = text;
                 self.listing[index].origin = Origin::Found("size of the volume");
             }
@@ -109,7 +104,7 @@ mod tests {
     use crate::{Config, Sources, load_settings};
 
     fn fitted(volume_bytes: u64, set: &[&str]) -> Config {
-        loaded(volume_bytes, set).base
+        loaded(volume_bytes, set).config
     }
 
     fn loaded(volume_bytes: u64, set: &[&str]) -> NodeSettings {

@@ -23,7 +23,7 @@ fn load(place: &Path, settings: &[&str]) -> NodeSettings {
         ..Sources::default()
     };
     let mut loaded = config::load_settings(&sources).expect("the settings are legal");
-    loaded.base.storage.data_dir = place.join("data");
+    loaded.config.storage.data_dir = place.join("data");
     loaded
 }
 
@@ -63,11 +63,11 @@ async fn alarm_of_a_running_node_is_shown_until_it_is_over() {
     assert!(shown().contains(&line(0)), "{}", shown());
 
     // A node leaves such a file behind when it quarantines corrupt data.
-    let aside = loaded.base.storage.data_dir.join("raft.damaged");
+    let aside = loaded.config.storage.data_dir.join("raft.damaged");
     std::fs::write(&aside, "").expect("writable");
     let answer = observe_until(&client, is_damaged).await;
     let alarm = answer.alarms.iter().find(|alarm| alarm.name == "damaged").expect("it is there");
-    assert_eq!(alarm.nodes, std::slice::from_ref(&loaded.base.node.id));
+    assert_eq!(alarm.nodes, std::slice::from_ref(&loaded.config.node.id));
     assert!(alarm.text.contains("raft.damaged was set aside"), "{}", alarm.text);
     let node = &answer.nodes[0];
     assert!(node.leaders > 0 && node.disk_total_bytes > node.disk_free_bytes, "{node:?}");

@@ -308,7 +308,7 @@ mod tests {
         /// then forms or joins the cluster.
         fn start(&self, index: usize) -> Running {
             let config = self.config(index);
-            let settings = NodeSettings { base: config.clone(), ..NodeSettings::default() };
+            let settings = NodeSettings { config: config.clone(), ..NodeSettings::default() };
             let data = DataDirectory::open(&RealFileSystem, &settings).expect("its own directory");
             let local = local(&data.identity, &config).expect("addresses");
             let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -486,7 +486,7 @@ mod tests {
         nodes.into_iter().for_each(Running::kill);
         let mut config = world.config(2);
         config.cluster.join = vec!["127.0.0.1:9".to_owned()];
-        let settings = NodeSettings { base: config.clone(), ..NodeSettings::default() };
+        let settings = NodeSettings { config: config.clone(), ..NodeSettings::default() };
         let data = DataDirectory::open(&RealFileSystem, &settings).expect("its own directory");
         let local = local(&data.identity, &config).expect("addresses");
         let formed = form(data, &fs(), &local, false).await.expect("it is on its disk").1;
@@ -517,7 +517,7 @@ mod tests {
         let world = World::new(2);
         let (_nodes, _) = world.found().await;
         let config = world.config(2);
-        let settings = NodeSettings { base: config.clone(), ..NodeSettings::default() };
+        let settings = NodeSettings { config: config.clone(), ..NodeSettings::default() };
         let data = DataDirectory::open(&RealFileSystem, &settings).expect("its own directory");
         let local = local(&data.identity, &config).expect("addresses");
         // Delete the directory while the node has it open.

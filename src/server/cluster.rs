@@ -134,7 +134,7 @@ impl Cluster {
         environment: Arc<dyn Environment>,
         stopping: CancellationToken,
     ) -> Result<Self, Error> {
-        let config = &settings.base;
+        let config = &settings.config;
         if config.cluster.is_set() && config.storage.engine == Engine::Memory {
             let message = "kvstore.storage.engine: memory cannot persist Raft votes or acknowledged writes; in a cluster set lsm or sled";
             return Err(Error::Unsupported(message.to_owned()));
@@ -162,7 +162,7 @@ impl Cluster {
         if let Some(is_etcd_mode) = directory.known_etcd_mode() {
             local.set_etcd_mode(is_etcd_mode);
         }
-        if settings.initial_state == InitialState::Existing {
+        if config.cluster.initial_state == InitialState::Existing {
             bootstrap::forbid(&local);
         } else if !config.cluster.join.is_empty() {
             // The directory may have begun to bootstrap before the setting was added.
@@ -191,8 +191,8 @@ impl Cluster {
 
         Ok(Self {
             config: config.clone(),
-            has_default_factor: settings.has_default_replication_factor(),
-            initial_state: settings.initial_state,
+            has_default_factor: settings.is_default("kvstore.hash-ring.replication-factor"),
+            initial_state: config.cluster.initial_state,
             split_policy: split_policy(settings),
             fs,
             directory: Mutex::new(Some(directory)),

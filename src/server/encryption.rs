@@ -44,7 +44,7 @@ pub(super) struct DataFiles {
 impl DataFiles {
     /// Reads the keys, and checks that they decrypt the data directory. Changes no file.
     pub(super) fn open(settings: &NodeSettings) -> Result<Self, Error> {
-        let storage = &settings.base.storage;
+        let storage = &settings.config.storage;
         let data = &storage.data_dir;
         let keyring = read_keyring(settings)?;
         let plain = Self { fs: Arc::new(RealFileSystem), converter: None };
@@ -101,14 +101,19 @@ pub fn encrypted_paths(data: &Path) -> Vec<PathBuf> {
 
 /// True if the settings list a key, so that the data directory may contain encrypted files.
 pub(super) fn has_keys(settings: &NodeSettings) -> bool {
-    settings.encryption_key_files.iter().any(|file| file != kvstore_encryption::PLAINTEXT)
+    settings
+        .config
+        .storage
+        .encryption_key_files
+        .iter()
+        .any(|file| file != kvstore_encryption::PLAINTEXT)
 }
 
 /// True if the node encrypts its data, and the operator has not allowed plaintext copies of that data.
 pub(super) fn forbids_plaintext_backups(settings: &NodeSettings) -> bool {
-    let active = settings.encryption_key_files.first();
+    let active = settings.config.storage.encryption_key_files.first();
     active.is_some_and(|file| file != kvstore_encryption::PLAINTEXT)
-        && !settings.allow_plaintext_backups
+        && !settings.config.backup.allow_plaintext
 }
 
 fn encrypting(keyring: Keyring, staging: Vec<PathBuf>) -> EncryptedFileSystem {
@@ -122,7 +127,7 @@ fn encrypting(keyring: Keyring, staging: Vec<PathBuf>) -> EncryptedFileSystem {
 ///
 /// Names a key file that is missing or invalid.
 pub fn read_keyring(settings: &NodeSettings) -> Result<Keyring, Error> {
-    let keyring = Keyring::read(&settings.encryption_key_files);
+    let keyring = Keyring::read(&settings.config.storage.encryption_key_files);
     keyring.map_err(|cause| Error::Unsupported(format!("{SETTING}: {cause}")))
 }
 

@@ -34,10 +34,10 @@ const PUBLISH_RETRY: Duration = Duration::from_millis(200);
 ///
 /// When the settings contradict etcd mode, or configure the etcd port without that mode.
 pub fn resolve_etcd_mode(settings: &NodeSettings) -> Result<NodeSettings, Error> {
-    let config = &settings.base;
+    let config = &settings.config;
     let is_recorded = config.storage.engine != Engine::Memory
         && records_etcd_mode(&RealFileSystem, &config.storage.data_dir);
-    if is_recorded || settings.etcd.enabled {
+    if is_recorded || config.etcd.enabled {
         return in_etcd_mode(settings);
     }
 
@@ -68,13 +68,13 @@ pub(super) struct EtcdListeners {
 
 /// Opens the etcd ports, if the node is in etcd mode.
 pub(super) async fn bind(settings: &NodeSettings) -> Result<Option<EtcdListeners>, Error> {
-    if settings.etcd.enabled { open(settings).await.map(Some) } else { Ok(None) }
+    if settings.config.etcd.enabled { open(settings).await.map(Some) } else { Ok(None) }
 }
 
 async fn open(settings: &NodeSettings) -> Result<EtcdListeners, Error> {
-    let address = SocketAddr::new(settings.base.server.address, settings.etcd.port);
+    let address = SocketAddr::new(settings.config.server.address, settings.config.etcd.port);
     let clients = listen(ports::ETCD_NAME, address, ports::ETCD_KEY).await?;
-    let metrics = match settings.etcd_metrics_address {
+    let metrics = match settings.config.etcd.metrics_address {
         Some(address) => Some(listen(ports::METRICS_NAME, address, ports::METRICS_KEY).await?),
         None => None,
     };
@@ -127,7 +127,7 @@ impl EtcdServer {
         let handle = EtcdHandle {
             address,
             failure: Arc::new(Mutex::new(failure)),
-            advertise_url: self.settings.etcd.advertise_url.clone(),
+            advertise_url: self.settings.config.etcd.advertise_url.clone(),
             scheme: if self.shared.tls.is_some() { "https" } else { "http" },
         };
 
@@ -166,8 +166,8 @@ impl EtcdServer {
 
     fn serve(self, listeners: EtcdListeners) -> JoinHandle<()> {
         let Self { settings, api, health, traced, shared, .. } = self;
-        let config = &settings.base;
-        api.enter_etcd_mode(settings.etcd.clone(), limits(config));
+        let config = &settings.config;
+        api.enter_etcd_mode(config.etcd.clone(), limits(config));
 
         let serve = |listener: Listener, port: EtcdPort, shared: &Shared| {
             listener.serve_etcd(

@@ -290,8 +290,8 @@ impl DataDirectory {
     /// [`Error::Foreign`], with advice, when it does not belong to the node and cluster of
     /// `settings`. [`Error::InUse`] when another process has locked it.
     pub(super) fn open(fs: &dyn FileSystem, settings: &NodeSettings) -> Result<Self, Error> {
-        let config = &settings.base;
-        let requires_etcd_mode = settings.etcd.enabled;
+        let config = &settings.config;
+        let requires_etcd_mode = config.etcd.enabled;
         let path = &config.storage.data_dir;
         fs.create_dir_all(path).map_err(|source| Error::file("create", path, source))?;
 
@@ -413,13 +413,13 @@ impl Identity {
 
     /// Gives the data directory of `settings` a fresh identity.
     fn create(fs: &dyn FileSystem, settings: &NodeSettings) -> Result<Self, Error> {
-        let identity = Self::fresh(settings).with_etcd_mode(settings.etcd.enabled);
-        identity.write(fs, &settings.base.storage.data_dir)?;
+        let identity = Self::fresh(settings).with_etcd_mode(settings.config.etcd.enabled);
+        identity.write(fs, &settings.config.storage.data_dir)?;
         Ok(identity)
     }
 
     fn fresh(settings: &NodeSettings) -> Self {
-        let config = &settings.base;
+        let config = &settings.config;
         let incarnation = Incarnation(Uuid::new_v4());
         let place = if !config.cluster.join.is_empty() {
             ClusterRole::Member(MembershipState::Joining)
@@ -459,7 +459,7 @@ impl Identity {
     fn encrypted_by(mut self, fs: &dyn FileSystem, settings: &NodeSettings) -> Result<Self, Error> {
         if self.is_encrypted != has_keys(settings) {
             self.is_encrypted = !self.is_encrypted;
-            self.write(fs, &settings.base.storage.data_dir)?;
+            self.write(fs, &settings.config.storage.data_dir)?;
         }
         Ok(self)
     }
@@ -613,8 +613,8 @@ fn said(names: &BTreeSet<NodeName>) -> String {
 
 /// Rejects an empty directory if the node may not create a cluster, and has no cluster to join.
 fn check_initial_state(settings: &NodeSettings) -> Result<(), Error> {
-    let config = &settings.base;
-    if settings.initial_state == InitialState::New || lists_peers(config) {
+    let config = &settings.config;
+    if config.cluster.initial_state == InitialState::New || lists_peers(config) {
         return Ok(());
     }
 
@@ -626,9 +626,9 @@ fn check_initial_state(settings: &NodeSettings) -> Result<(), Error> {
 
 /// True if the directory holds a recovered cluster, which the configured peers are going to join.
 fn resumes_recovered_cluster(fs: &dyn FileSystem, settings: &NodeSettings) -> Result<bool, Error> {
-    let marker = settings.base.storage.data_dir.join(super::recovered_settings::FILE);
+    let marker = settings.config.storage.data_dir.join(super::recovered_settings::FILE);
     let is_recovered = fs.exists(&marker).map_err(|source| Error::file("find", &marker, source))?;
-    Ok(is_recovered && settings.initial_state == InitialState::Existing)
+    Ok(is_recovered && settings.config.cluster.initial_state == InitialState::Existing)
 }
 
 /// True if `config` lists other nodes.

@@ -174,7 +174,7 @@ impl Server {
         // Check before writing anything, so that a failed start leaves no directory behind.
         let settings = &Arc::new(resolve_etcd_mode(settings)?);
         ports::check(settings)?;
-        let config = settings.base.clone();
+        let config = settings.config.clone();
         let tls = Tls::open(settings, &metrics).map_err(Error::Unsupported)?;
         let (tracer, exporter) = traces::start(&config, &metrics).map_err(Error::Unsupported)?;
 
@@ -367,7 +367,7 @@ async fn open_storage(
 ) -> Result<Storage, Error> {
     let open = move || {
         Storage::open(&settings, &stopping)
-            .map_err(|error| full_disk::explain(error, &settings.base))
+            .map_err(|error| full_disk::explain(error, &settings.config))
     };
     spawn_blocking(open).await.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))
 }
@@ -383,7 +383,7 @@ fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
 
 /// Returns the node information that the API needs.
 fn node(settings: &NodeSettings, storage: &Storage) -> NodeContext {
-    let config = &settings.base;
+    let config = &settings.config;
     NodeContext {
         id: config.node.id.clone(),
         started: Instant::now(),

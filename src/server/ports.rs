@@ -18,16 +18,16 @@ pub(super) const METRICS_KEY: &str = "kvstore.etcd.metrics-address";
 /// Checks that the node's ports can be bound. Does not listen on them, so that no client can
 /// connect during the check.
 pub(super) fn check(settings: &NodeSettings) -> Result<(), Error> {
-    let config = &settings.base;
+    let config = &settings.config;
     let http = ("HTTP", config.server.port, "server.port (NODE_PORT, --port)");
     let grpc = ("gRPC", config.grpc.port, "kvstore.grpc.port (KVSTORE_GRPC_PORT, --grpc-port)");
     let grpc = config.grpc.enabled.then_some(grpc);
-    let etcd = &settings.etcd;
+    let etcd = &config.etcd;
     let etcd = etcd.enabled.then_some((ETCD_NAME, etcd.port, ETCD_KEY));
 
     let with_host = |(name, port, key)| (name, SocketAddr::new(config.server.address, port), key);
     let addresses = std::iter::once(http).chain(grpc).chain(etcd).map(with_host);
-    let metrics = settings.etcd_metrics_address.map(|address| (METRICS_NAME, address, METRICS_KEY));
+    let metrics = config.etcd.metrics_address.map(|address| (METRICS_NAME, address, METRICS_KEY));
 
     for (name, address, key) in addresses.chain(metrics) {
         bind(address).map_err(|error| Error::Listen {

@@ -82,7 +82,7 @@ pub enum StartupEvent {
 pub fn run_node(settings: &NodeSettings) -> Result<(), Error> {
     run_node_with(
         settings,
-        ProcessOptions { observe: &drop, drain_timeout: drain_timeout(&settings.base) },
+        ProcessOptions { observe: &drop, drain_timeout: drain_timeout(&settings.config) },
     )
 }
 
@@ -90,10 +90,10 @@ pub fn run_node(settings: &NodeSettings) -> Result<(), Error> {
 pub fn run_node_with(settings: &NodeSettings, options: ProcessOptions<'_>) -> Result<(), Error> {
     // Declared first, so that it stays armed while the runtime and the logger are dropped.
     let watchdog = Watchdog::start().map_err(Error::Thread)?;
-    let log = logs::init(&log_options(&settings.base.logging)).map_err(Error::Log)?;
+    let log = logs::init(&log_options(&settings.config.logging)).map_err(Error::Log)?;
     // With N configured shards, the initial unsplit shard has id N, because its future child shards
     // use the ids 0 to N - 1.
-    ShardId(settings.base.hash_ring.shards).declare_unsplit();
+    ShardId(settings.config.hash_ring.shards).declare_unsplit();
     let metrics = Arc::new(Metrics::new());
     log.watch(&metrics);
 
@@ -106,7 +106,7 @@ pub fn run_node_with(settings: &NodeSettings, options: ProcessOptions<'_>) -> Re
         .map_err(Error::Thread)?;
     let stop = {
         let _context = runtime.enter();
-        signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&settings.base))
+        signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&settings.config))
             .map_err(Error::Thread)?
     };
     (options.observe)(StartupEvent::HandlesSignals);
@@ -117,17 +117,17 @@ pub fn run_node_with(settings: &NodeSettings, options: ProcessOptions<'_>) -> Re
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
-    allow_open_files(settings.base.storage.open_files_max as u64);
+    allow_open_files(settings.config.storage.open_files_max as u64);
 
-    let sync = settings.base.storage.sync;
+    let sync = settings.config.storage.sync;
     if sync != SyncMode::Always {
         tracing::warn!(
             "kvstore.storage.sync is {sync}: a power failure may lose acknowledged writes"
         );
     }
 
-    let address = settings.base.server.address;
-    if !address.is_loopback() && !settings.base.security.keeps_out() {
+    let address = settings.config.server.address;
+    if !address.is_loopback() && !settings.config.security.keeps_out() {
         tracing::warn!(
             "kvstore.cluster.insecure is true: anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
         );
@@ -166,7 +166,7 @@ async fn serve(
     let startup = startup::complete(&server);
 
     let announce = |server: &Server, message: &str, shards: Option<u32>| {
-        let config = &settings.base;
+        let config = &settings.config;
         tracing::info!(
             node = config.node.id,
             version = env!("CARGO_PKG_VERSION"),
@@ -181,7 +181,7 @@ async fn serve(
     };
 
     let mut broken = pin!(server.broken());
-    let cluster = &settings.base.cluster;
+    let cluster = &settings.config.cluster;
     if !(cluster.members.is_empty() && cluster.join.is_empty()) {
         announce(&server, "waiting for the cluster", None);
     }
@@ -191,7 +191,7 @@ async fn serve(
         error = &mut broken => return give_up(server, error, watchdog).await,
         joined = try_join(server.joined(), startup.map(Ok)) => {
             if let Err(error) = joined {
-                watchdog.arm(time_limit(&settings.base), error.exit_code());
+                watchdog.arm(time_limit(&settings.config), error.exit_code());
                 // Ignore a shutdown error, because nothing has been stored yet.
                 let _ = server.stop().await;
                 return Err(error);
@@ -224,8 +224,8 @@ async fn serve(
 
 /// Warns if a standalone node's settings ask for replicas, as the Spring Boot store's file does.
 fn warn_of_single_copy(server: &Server, settings: &NodeSettings) {
-    let factor = settings.base.hash_ring.replication_factor;
-    let wants_replicas = factor > 1 && !settings.has_default_replication_factor();
+    let factor = settings.config.hash_ring.replication_factor;
+    let wants_replicas = factor > 1 && !settings.is_default("kvstore.hash-ring.replication-factor");
     if wants_replicas && server.storage.cluster.is_standalone() {
         tracing::warn!(
             "this node keeps one copy of the data, although kvstore.hash-ring.replication-factor is {factor}, because it is the only node; for more copies, start other nodes with kvstore.cluster.join"

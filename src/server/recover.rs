@@ -63,7 +63,7 @@ pub fn recover_cluster(
     settings: &NodeSettings,
     is_confirmed: bool,
 ) -> Result<RecoveryReport, Error> {
-    let config = &settings.base;
+    let config = &settings.config;
     let failed = |error: kvstore_core::error::Error| Error::Foreign(error.to_string());
     let sources: Vec<_> = directories.iter().flat_map(|data| encrypted_paths(data)).collect();
     let fs = open_sources(settings, &sources)?;
@@ -95,7 +95,7 @@ pub fn recover_cluster(
 
     let recorded = layouts.into_iter().max_by_key(|groups| groups.generation());
     let recovery = Recovery::plan_with_layout(nodes, recorded).map_err(failed)?;
-    if settings.etcd.enabled && !recovery.is_etcd_mode() {
+    if config.etcd.enabled && !recovery.is_etcd_mode() {
         let message = "the cluster was not in etcd mode, and a recovery cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
         return Err(Error::Foreign(message.to_owned()));
     }
@@ -166,7 +166,7 @@ fn fill(
     identity: &Identity,
     settings: &NodeSettings,
 ) -> Result<(), Error> {
-    let mut config = settings.base.clone();
+    let mut config = settings.config.clone();
     config.storage.engine = Engine::Lsm;
     populate::fill(fs, &config, recovery.users(), |environment, scratch| {
         recovery.fill(environment, scratch).map_err(|error| error.to_string())

@@ -56,11 +56,11 @@ pub fn restore_node(
     settings: &NodeSettings,
     age: Downtime,
 ) -> Result<Manifest, Error> {
-    let config = &settings.base;
+    let config = &settings.config;
     let fs = open_sources(settings, &[path.to_owned()])?;
     let manifest =
         backup::verify_copy(&fs, path).map_err(|error| Error::Foreign(error.to_string()))?;
-    if settings.etcd.enabled && !manifest.is_etcd_mode() {
+    if config.etcd.enabled && !manifest.is_etcd_mode() {
         let message = "the backup is a copy of a node that was not in etcd mode, and a restore cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
         return Err(Error::Foreign(message.to_owned()));
     }

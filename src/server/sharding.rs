@@ -14,7 +14,7 @@ use super::identity::Identity;
 
 /// Returns the node's settings for the split.
 pub(super) fn split_policy(settings: &NodeSettings) -> SplitPolicy {
-    let config = &settings.base;
+    let config = &settings.config;
     let ring = &config.hash_ring;
     let manual = ring.split == SplitMode::Manual;
     SplitPolicy {
@@ -22,8 +22,9 @@ pub(super) fn split_policy(settings: &NodeSettings) -> SplitPolicy {
         grace_period: ring.split_after,
         starts_large: config.cluster.members.len() > ring.replication_factor as usize,
         adaptive: Some(AdaptivePolicy {
-            has_explicit_trigger: !settings.has_default_split_trigger(),
-            has_explicit_count: !settings.has_default_shard_count(),
+            has_explicit_trigger: !settings.is_default("kvstore.hash-ring.split")
+                || !settings.is_default("kvstore.hash-ring.split-after"),
+            has_explicit_count: !settings.is_default("kvstore.hash-ring.shards"),
             ..AdaptivePolicy::default()
         }),
     }

@@ -45,7 +45,7 @@ impl Storage {
         settings: &NodeSettings,
         stopping: &CancellationToken,
     ) -> Result<Self, Error> {
-        let config = &settings.base;
+        let config = &settings.config;
         let in_memory = config.storage.engine == Engine::Memory;
         let DataFiles { fs, converter } = if in_memory {
             DataFiles { fs: Arc::new(MemoryFileSystem::new()), converter: None }
@@ -85,7 +85,7 @@ impl Storage {
         let mut tasks =
             super::encryption::start(converter, settings, &self.cluster, &metrics, stopping);
 
-        let config = &settings.base;
+        let config = &settings.config;
         let usual = (config.watch.history_time, config.watch.history_size);
         let archived = settings.archived_history_limits();
         // A node whose settings contradict etcd mode stops when it inherits the mode.

@@ -19,7 +19,7 @@ use super::storage::open_environment;
 /// True if the configured data directory has never stored a write. This process must hold the
 /// directory's lock. Performs blocking I/O.
 pub(super) fn is_unused(settings: &NodeSettings) -> Result<bool, Error> {
-    let config = &settings.base;
+    let config = &settings.config;
     let fs = DataFiles::open(settings)?.fs;
 
     let failed = |error: &dyn std::fmt::Display| Error::Storage(error.to_string());

@@ -13,8 +13,8 @@ use crate::monitoring::monitor::SignalSource;
 /// Checks the keys and the configured cluster secret, and logs each weakness. `secret_file` checks
 /// its own secrets. Performs blocking I/O.
 pub(super) fn check(settings: &NodeSettings, secret_file: Option<Arc<SecretFile>>) -> SignalSource {
-    let config = &settings.base;
-    let data_keys = settings.encryption_key_files.iter().filter(|file| *file != PLAINTEXT);
+    let config = &settings.config;
+    let data_keys = config.storage.encryption_key_files.iter().filter(|file| *file != PLAINTEXT);
     let key_files = data_keys.map(Path::new).chain(config.backup.key_file.as_deref());
     let mut defects: Vec<_> = key_files.filter_map(key_file_weakness).collect();
 

@@ -219,7 +219,7 @@ impl Tls {
     /// Loads the security directory of `settings`, or returns `None` if none is configured. Performs
     /// blocking I/O.
     pub fn open(settings: &NodeSettings, metrics: &Metrics) -> Result<Option<Arc<Self>>, String> {
-        let config = &settings.base;
+        let config = &settings.config;
         let Some(directory) = config.security.dir.clone() else { return Ok(None) };
         let expected = NodeRequirements {
             node: config.node.id.clone(),
@@ -259,7 +259,8 @@ impl Tls {
             watched: Mutex::new(watched),
             gauges: Gauges::new(metrics),
             rejections: RejectionLog::default(),
-            requires_certificates: settings.client_certificates == ClientCertificates::Required,
+            requires_certificates: config.security.client_certificates
+                == ClientCertificates::Required,
             deadline_max: config.limits.deadline_max,
         };
         if tls.requires_certificates && Trust::of(&tls.security.current()).is_empty() {

@@ -166,14 +166,14 @@ impl Restore {
         }
 
         let settings = self.config.load_offline()?;
-        if self.count_age && !settings.base.count_downtime {
+        if self.count_age && !settings.config.count_downtime {
             let message = "--count-age would have no effect: kvstore.ttl.count-downtime is false";
             return Err(Error::Usage(message.to_owned()));
         }
         let age = if self.pause_ttls { Downtime::Ignored } else { Downtime::Counted };
         let manifest = server::restore_node(Path::new(&self.place), &settings, age)?;
 
-        let directory = settings.base.storage.data_dir.display();
+        let directory = settings.config.storage.data_dir.display();
         let said = format!(
             "restored into {directory}: {}; a node copy has no backup schedule or cluster settings",
             summary(&manifest)

@@ -34,7 +34,7 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
         }
     };
 
-    let config = settings.base;
+    let config = settings.config;
     let data = &config.storage.data_dir;
     if config.storage.engine == Engine::Memory {
         return modes::check(&config);
@@ -55,7 +55,7 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
     let place = file_system(&mounts, &full).and_then(|kind| check_file_system(&full, &kind));
     let limit = getrlimit(Resource::Nofile).maximum;
     let limit = limit.and_then(|limit| few_files(&config, limit));
-    let keys = key_files::check(&settings.encryption_key_files, &full);
+    let keys = key_files::check(&config.storage.encryption_key_files, &full);
     place.into_iter().chain(limit).chain(modes::check(&config)).chain(keys).collect()
 }
 

@@ -32,7 +32,7 @@ pub(super) const KEYS: &[Key] = &[
         "",
         "additional address for etcd's /metrics and health endpoints, without TLS or credentials; needs kvstore.cluster.insecure unless it is loopback; replaces etcd's --listen-metrics-urls",
         Kind::Text("IP:PORT, such as 127.0.0.1:2381, or nothing", is_socket_address, |s, v| {
-            s.etcd_metrics_address = v.parse().ok();
+            s.etcd.metrics_address = v.parse().ok();
         }),
     ),
     key(

@@ -3,7 +3,7 @@
 use super::*;
 
 fn id(world: &World) -> String {
-    world.load().base.node.id
+    world.load().config.node.id
 }
 
 impl World {
@@ -61,7 +61,7 @@ fn included_and_grouped_profiles_are_active() {
         )
         .file("application-prod.yml", "kvstore: { node.id: prod, node.zone: prod }\n")
         .file("application-mq.properties", "kvstore.node.id=mq\n");
-    let config = world.load().base;
+    let config = world.load().config;
     let node = (config.node.id.as_str(), config.node.zone.as_deref(), config.hash_ring.shards);
     assert_eq!(node, ("mq", Some("prod"), 2));
 }
@@ -88,7 +88,7 @@ fn files_win_in_the_order_of_spring_boot() {
         r#"{"kvstore": {"node": {"id": "json"}, "cluster.join": ["127.0.0.1:1"]}, "mine": 1}"#;
     world = world.env("KVSTORE_NODE_ID", "variable").env("SPRING_APPLICATION_JSON", json);
     assert_eq!(id(&world), "json");
-    assert_eq!(world.load().base.cluster.join, ["127.0.0.1:1"]);
+    assert_eq!(world.load().config.cluster.join, ["127.0.0.1:1"]);
     world = world.set("kvstore.node.id=set");
     assert_eq!(id(&world), "set");
     world.sources.options.push(("--node-id", "kvstore.node.id", "option".to_owned()));
@@ -117,7 +117,7 @@ fn locations_and_names_choose_the_files() {
     assert_eq!(id(&world().set("spring.config.location=etc/").set("spring.config.name=kv")), "kv");
     let prod =
         world().env("SPRING_CONFIG_LOCATION", "etc/").env("SPRING_PROFILES_ACTIVE", "\"prod\"");
-    assert_eq!(prod.load().base.node.zone.as_deref(), Some("etc-prod"));
+    assert_eq!(prod.load().config.node.zone.as_deref(), Some("etc-prod"));
     for (location, why) in [
         (
             "file:/none/",
@@ -148,7 +148,7 @@ fn imported_files_win_over_the_document_that_names_them() {
     let world = world
         .file_in("more", "y.yml", "kvstore.node.zone: y\n")
         .file(".env", "kvstore.hash-ring.shards=4\n");
-    let config = world.load().base;
+    let config = world.load().config;
     assert_eq!((config.node.id.as_str(), config.node.zone.as_deref()), ("x", Some("y")));
     assert_eq!(config.hash_ring.shards, 4);
     let refusal = World::with("spring.config.import: application.yml\n").refusal();
@@ -161,12 +161,12 @@ fn imported_files_win_over_the_document_that_names_them() {
 fn properties_files_support_lists_and_non_ascii_text() {
     let text = "kvstore.node.host = c\nkvstore.cluster.join[1]=b:2\nkvstore.cluster.join[0]=a:1\n\
         logging.file.name=K\\u00f6ln.log\nkvstore.storage.dataDir: /data\\\n   /kv\n";
-    let config = World::new().file("application.properties", text).load().base;
+    let config = World::new().file("application.properties", text).load().config;
     assert_eq!(config.cluster.join, ["a:1", "b:2"]);
     assert_eq!(config.logging.file, Some("Köln.log".into()));
     assert_eq!(config.storage.data_dir, PathBuf::from("/data/kv"));
     let world = World::new().file("application.properties", "logging.file.name=Köln.log");
-    assert_eq!(world.load().base.logging.file, Some("Köln.log".into()));
+    assert_eq!(world.load().config.logging.file, Some("Köln.log".into()));
     assert!(world.warnings().contains("ISO-8859-1"));
     let refusal = World::new().file("application.properties", "\nkvstore.grpc.prot=1\n").refusal();
     assert_eq!(
@@ -181,7 +181,7 @@ fn keys_of_other_applications_are_ignored_with_one_warning() {
         service.port: 1\ngrpc.port: 7\nkvstore.storage.data-dir: ${shop.base}/kv\n";
     let world = World::with(yaml);
     let loaded = world.load();
-    assert_eq!(loaded.base.storage.data_dir, PathBuf::from("/srv/kv"));
+    assert_eq!(loaded.config.storage.data_dir, PathBuf::from("/srv/kv"));
     assert_eq!(
         loaded.warnings,
         [
@@ -225,7 +225,7 @@ fn a_yaml_file_is_read_in_every_encoding() {
         units().flat_map(u16::to_be_bytes).collect(),
         text.replace('\n', "\r\n").into_bytes(),
     ] {
-        let config = World::new().file("application.yml", bytes).load().base;
+        let config = World::new().file("application.yml", bytes).load().config;
         assert_eq!((config.node.id.as_str(), config.storage.memtable_max_size), ("n7", 64 << 20));
     }
 }
@@ -249,7 +249,7 @@ fn yaml_indented_with_no_break_spaces_is_rejected() {
 
 #[test]
 fn upper_case_m_means_minutes() {
-    let config = World::new().set("kvstore.check.interval=1M").load().base;
+    let config = World::new().set("kvstore.check.interval=1M").load().config;
     assert_eq!(config.check.interval, Some(Duration::from_mins(1)));
 }
 
@@ -257,17 +257,17 @@ fn upper_case_m_means_minutes() {
 fn springs_durations_and_log_directory_are_read() {
     let yaml = "kvstore.compaction.interval: PT5M\nlogging.file.path: /var/log\nkvstore.storage.data-dir: ${user.home}/kv\n";
     let world = World::with(yaml).env("HOME", "/home/ada");
-    let config = world.load().base;
+    let config = world.load().config;
     assert_eq!(config.compaction.interval, Duration::from_mins(5));
     assert_eq!(config.logging.file, Some("/var/log/kvstore.log".into()));
     assert_eq!(config.storage.data_dir, PathBuf::from("/home/ada/kv"));
     let world = world.set("logging.file.name=x.log");
-    assert_eq!(world.load().base.logging.file, Some("x.log".into()));
+    assert_eq!(world.load().config.logging.file, Some("x.log".into()));
 }
 
 #[test]
 fn log_file_has_a_default_that_either_key_disables() {
-    let file_of = |yaml: &str| World::with(yaml).load().base.logging.file;
+    let file_of = |yaml: &str| World::with(yaml).load().config.logging.file;
     assert_eq!(file_of(""), Some("logs/kvstore.log".into()));
     assert_eq!(file_of("logging.file.name: ''"), None);
     assert_eq!(file_of("logging.file.path: ''"), None);
@@ -275,13 +275,13 @@ fn log_file_has_a_default_that_either_key_disables() {
 
     // The image and the systemd unit set this variable.
     let world = World::with("logging.file.name: kv.log").env("LOGGING_FILE_PATH", "");
-    assert_eq!(world.load().base.logging.file, Some("kv.log".into()));
+    assert_eq!(world.load().config.logging.file, Some("kv.log".into()));
 }
 
 #[test]
 fn quotes_are_stripped_and_home_directories_expanded() {
     let home = || World::new().env("HOME", "/home/ada");
-    let dir = |world: World| world.load().base.storage.data_dir.display().to_string();
+    let dir = |world: World| world.load().config.storage.data_dir.display().to_string();
     for (text, meant) in [
         ("\"/data\"", "/data"),
         ("~/kv", "/home/ada/kv"),
@@ -299,7 +299,7 @@ fn quotes_are_stripped_and_home_directories_expanded() {
         .env("KVSTORE_CLUSTER_MEMBERS", "\"n1=a:1\",\"n2=b:2\"")
         .env("KVSTORE_NODE_ZONE", "\"\"")
         .env("KVSTORE_BACKUP_DIR", "~/backups");
-    let config = world.load().base;
+    let config = world.load().config;
     assert_eq!((config.node.id.as_str(), config.server.port, config.node.zone), ("n1", 8081, None));
     assert_eq!(config.cluster.members.len(), 2);
     assert_eq!(config.backup.dir, Some("/home/ada/backups".into()));
@@ -314,8 +314,8 @@ fn literal_paths_and_quoted_secrets_of_earlier_releases_still_work() {
     let world = World::new().env("HOME", "/home/ada").env("KVSTORE_STORAGE_DATADIR", "~/kv");
     let world = world.file_in("~/kv", "identity.json", "{}").env("KVSTORE_CLUSTER_SECRET", "\"s\"");
     let loaded = world.load();
-    assert_eq!(loaded.base.storage.data_dir, PathBuf::from("~/kv"));
-    assert_eq!(loaded.base.cluster.secret, "\"s\"");
+    assert_eq!(loaded.config.storage.data_dir, PathBuf::from("~/kv"));
+    assert_eq!(loaded.config.cluster.secret, "\"s\"");
     assert!(loaded.warnings.iter().any(|warning| warning.ends_with("contents to /home/ada/kv")));
     assert!(loaded.warnings.iter().any(|warning| warning.contains("quotes around it")));
 }

@@ -9,15 +9,15 @@ fn variables_of_opentelemetry_set_the_traces() {
         .env("OTEL_EXPORTER_OTLP_HEADERS", "x-key=a%20b,x-team=kv")
         .env("OTEL_SERVICE_NAME", "orders")
         .env("OTEL_TRACES_SAMPLER_ARG", "0.5");
-    let traces = world.load().base.traces;
+    let traces = world.load().config.traces;
     assert_eq!(traces.endpoint.as_deref(), Some("http://all:4317"));
     assert_eq!(traces.headers, ["x-key=a%20b", "x-team=kv"]);
     assert_eq!((traces.service.as_str(), traces.sampled), ("orders", 1 << 63));
     assert_eq!(shown(&world.load(), "kvstore.traces.headers").0, MASK);
     let world = world.env("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "https://traces:4317/");
-    assert_eq!(world.load().base.traces.endpoint.as_deref(), Some("https://traces:4317/"));
+    assert_eq!(world.load().config.traces.endpoint.as_deref(), Some("https://traces:4317/"));
     let world = world.env("KVSTORE_TRACES_ENDPOINT", "own:4317");
-    assert_eq!(world.load().base.traces.endpoint.as_deref(), Some("own:4317"));
+    assert_eq!(world.load().config.traces.endpoint.as_deref(), Some("own:4317"));
     assert!(world.load().warnings.is_empty());
     for (name, value) in [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", "unix:///collector"),
@@ -34,7 +34,7 @@ fn variables_of_opentelemetry_set_the_traces() {
         ("OTEL_EXPORTER_OTLP_HEADERS", "secret"),
     ] {
         let loaded = World::new().env(name, value).load();
-        assert_eq!(loaded.base.traces, World::new().load().base.traces, "{name}={value}");
+        assert_eq!(loaded.config.traces, World::new().load().config.traces, "{name}={value}");
         let warning = format!("environment {name} has no effect: its value must be ");
         assert!(loaded.warnings[0].starts_with(&warning), "{:?}", loaded.warnings);
     }
@@ -67,10 +67,10 @@ fn collector_url_and_protocol_follow_the_specification() {
         ("OTEL_TRACES_EXPORTER=otlp *PROTOCOL=grpc", "http://localhost:4317", false),
     ] {
         let loaded = with_variables(variables);
-        assert_eq!(loaded.base.traces.endpoint.as_deref(), Some(expected), "{variables}");
+        assert_eq!(loaded.config.traces.endpoint.as_deref(), Some(expected), "{variables}");
         assert_eq!(shown(&loaded, "kvstore.traces.endpoint").0, expected);
         let url = crate::traces::CollectorUrl::parse(expected).expect("a URL");
-        assert_eq!(url.uses_http(loaded.base.traces.protocol), uses_http, "{variables}");
+        assert_eq!(url.uses_http(loaded.config.traces.protocol), uses_http, "{variables}");
         assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
     }
 }
@@ -89,7 +89,7 @@ fn variables_disable_tracing_or_cause_a_warning() {
     ] {
         let loaded = with_variables(&format!("*ENDPOINT=http://c:4317 {variables}"));
         assert_eq!(
-            (loaded.base.traces.disabled, loaded.warnings.len()),
+            (loaded.config.traces.disabled, loaded.warnings.len()),
             (disabled, warnings),
             "{variables}"
         );
@@ -99,11 +99,11 @@ fn variables_disable_tracing_or_cause_a_warning() {
 #[test]
 fn ratio_and_service_name_default_as_specified() {
     let both = "OTEL_TRACES_SAMPLER=traceidratio OTEL_RESOURCE_ATTRIBUTES=service.name=a%2Cb";
-    let traces = with_variables(both).base.traces;
+    let traces = with_variables(both).config.traces;
     assert_eq!((traces.sampled, traces.service.as_str()), (u64::MAX, "a,b"));
     let traces =
         with_variables(&format!("{both} OTEL_TRACES_SAMPLER_ARG=0 OTEL_SERVICE_NAME=kvstore"))
-            .base
+            .config
             .traces;
     assert_eq!((traces.sampled, traces.service.as_str()), (0, "kvstore"));
 }

@@ -44,7 +44,7 @@ pub(crate) fn start(
         spawn(convert(
             converter,
             Arc::clone(cluster),
-            settings.encryption_rate,
+            settings.config.storage.encryption_rate,
             progress,
             stopping.clone(),
         )),

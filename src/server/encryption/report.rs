@@ -44,9 +44,9 @@ pub(super) enum Progress {
 
 /// Returns the report of a node that has no keys.
 pub(super) fn without_keys(settings: &NodeSettings) -> NodeEncryption {
-    let backup = &settings.base.backup;
+    let backup = &settings.config.backup;
     NodeEncryption {
-        tls_required: settings.base.security.keeps_out(),
+        tls_required: settings.config.security.keeps_out(),
         has_unencrypted_backup_target: backup.url.is_some() && backup.key_file.is_none(),
         ..Default::default()
     }
@@ -69,14 +69,14 @@ impl Reporter {
         metrics: &Metrics,
     ) -> Arc<Self> {
         // A staged checkpoint keeps its tables in the old key until its transfer ends.
-        let data = &settings.base.storage.data_dir;
+        let data = &settings.config.storage.data_dir;
         let mut data_paths = encrypted_paths(data);
         data_paths.extend(STAGING_DIRECTORIES.map(|name| snapshots(data, name)));
 
         let reporter = Self {
             keyring,
             data_paths,
-            backup_directory: settings.base.backup.dir.clone(),
+            backup_directory: settings.config.backup.dir.clone(),
             observer,
             latest: Arc::new(ArcSwap::from_pointee(without_keys(settings))),
         };

@@ -55,7 +55,7 @@ impl World {
 fn open_directory(config: &Config) -> Result<DataDirectory, Error> {
     DataDirectory::open(
         &RealFileSystem,
-        &NodeSettings { base: config.clone(), ..NodeSettings::default() },
+        &NodeSettings { config: config.clone(), ..NodeSettings::default() },
     )
 }
 
@@ -369,7 +369,7 @@ fn a_damaged_identity_is_refused_wherever_it_is_damaged() {
 fn etcd_mode_is_recorded_with_the_cluster_and_excludes_older_releases() {
     let world = World::new().members(&["n1", "n2"]);
     let directory = world.directory.path();
-    let settings = NodeSettings { base: world.config.clone(), ..NodeSettings::default() }
+    let settings = NodeSettings { config: world.config.clone(), ..NodeSettings::default() }
         .in_etcd_mode()
         .expect("no conflicts");
     let mut data = DataDirectory::open(&RealFileSystem, &settings).expect("new");
@@ -423,11 +423,9 @@ fn only_a_recovered_directory_of_an_existing_cluster_ignores_its_member_list() {
             }
 
             let world = world.members(&["n1", "n2"]);
-            let settings = NodeSettings {
-                initial_state,
-                base: world.config.clone(),
-                ..NodeSettings::default()
-            };
+            let mut config = world.config.clone();
+            config.cluster.initial_state = initial_state;
+            let settings = NodeSettings { config, ..NodeSettings::default() };
             let opened = DataDirectory::open(&RealFileSystem, &settings).expect("opens");
 
             let is_kept = is_recovered && initial_state == InitialState::Existing;
@@ -450,7 +448,7 @@ fn probation_ends_after_a_day_of_running_time_across_restarts() {
 #[test]
 fn restored_and_recovered_directories_have_no_probation() {
     let (restored, recovered) = (World::new(), World::new());
-    let settings = NodeSettings { base: restored.config.clone(), ..NodeSettings::default() };
+    let settings = NodeSettings { config: restored.config.clone(), ..NodeSettings::default() };
     Identity::restored(&settings, None, false)
         .write(&RealFileSystem, restored.directory.path())
         .expect("writable");

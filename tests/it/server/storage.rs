@@ -247,8 +247,8 @@ async fn backs_up_and_restores(engine: &str) {
     kvstore_backup::verify(&path).expect("whole");
     let fresh = tempfile::tempdir().expect("a temporary directory");
     let mut loaded = crate::support::node::load(&fresh, &[engine.to_owned()]);
-    loaded.base.storage.data_dir = fresh.path().join("restored");
-    let data = &loaded.base.storage.data_dir;
+    loaded.config.storage.data_dir = fresh.path().join("restored");
+    let data = &loaded.config.storage.data_dir;
     std::fs::create_dir_all(data.join("lost+found")).expect("as on a new volume");
     restore_node(&path, &loaded, Downtime::Counted).expect("restored");
     // Simulate a kill just before the restore's last step: all shards and the `recovery` marker
@@ -304,8 +304,8 @@ async fn refuses_damage(engine: &str, file: &str) {
     let path = std::path::PathBuf::from(made.expect("made").into_inner().path);
     let fresh = tempfile::tempdir().expect("a temporary directory");
     let mut loaded = crate::support::node::load(&fresh, &[engine.to_owned(), shards.to_owned()]);
-    loaded.base.storage.data_dir = fresh.path().join("restored");
-    let target = loaded.base.storage.data_dir.clone();
+    loaded.config.storage.data_dir = fresh.path().join("restored");
+    let target = loaded.config.storage.data_dir.clone();
     let refuse = |what: &str| {
         let error = restore_node(&path, &loaded, Downtime::Counted).expect_err(what).to_string();
         assert!(error.contains(&*path.to_string_lossy()), "{what}: {error}");
@@ -341,16 +341,16 @@ async fn refuses_damage(engine: &str, file: &str) {
     refuse("a path that leaves the backup");
     std::fs::write(&manifest, text).expect("writable");
 
-    let configured = loaded.base.storage.engine;
-    loaded.base.storage.engine = kvstore_config::Engine::Memory;
+    let configured = loaded.config.storage.engine;
+    loaded.config.storage.engine = kvstore_config::Engine::Memory;
     let error = restore_node(&path, &loaded, Downtime::Counted).expect_err("another engine");
     let word = configured.as_str();
     assert!(error.to_string().contains(word) && !target.exists(), "{error}");
-    loaded.base.storage.engine = configured;
-    loaded.base.hash_ring.shards += 1;
+    loaded.config.storage.engine = configured;
+    loaded.config.hash_ring.shards += 1;
     let error = restore_node(&path, &loaded, Downtime::Counted).expect_err("other shards");
     assert!(error.to_string().contains("shards") && !target.exists(), "{error}");
-    loaded.base.hash_ring.shards -= 1;
+    loaded.config.hash_ring.shards -= 1;
     restore_node(&path, &loaded, Downtime::Counted).expect("it is whole");
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn load(directory: &TempDir, settings: &[String]) -> NodeSettings {
         ..Sources::default()
     };
     let mut loaded = config::load_settings(&sources).expect("the settings of the test are legal");
-    loaded.base.storage.data_dir = directory.path().join("data");
+    loaded.config.storage.data_dir = directory.path().join("data");
     loaded
 }
 

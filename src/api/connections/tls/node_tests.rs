@@ -83,9 +83,9 @@ impl Node {
         let standing = MembershipState::Formed(formed);
         let local = LocalPeer::new(who, Secret::new("plain"), standing, BTreeMap::new(), None);
         let tls = how.and_then(|(required, peer_certificates)| {
-            let mut config = config(directory.path(), required, peer_certificates);
-            name.clone_into(&mut config.base.node.id);
-            Tls::open(&config, &Metrics::new()).expect("it fits")
+            let mut settings = config(directory.path(), required, peer_certificates);
+            name.clone_into(&mut settings.config.node.id);
+            Tls::open(&settings, &Metrics::new()).expect("it fits")
         });
         if let Some(tls) = &tls {
             local.secure_with(Arc::clone(tls.security()));
@@ -110,7 +110,7 @@ impl Node {
         };
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.expect("a port");
         let endpoint = listener.address.to_string().parse().expect("an address");
-        let http2 = NodeSettings::default().base.http2;
+        let http2 = NodeSettings::default().config.http2;
         let traffic = crate::TrafficGate::new(&CancellationToken::new());
         let stream_window = crate::connections::connection::STREAM_WINDOW;
         let protocol = Protocol {

@@ -76,10 +76,10 @@ fn client_only_certificate_and_encrypted_key_are_rejected_with_the_cause() {
 
 /// Opens a node that requires certificates from its peers.
 fn mutual(directory: &Path, authority: &Authority, trusted: &str) -> Arc<Tls> {
-    let config = config(directory, true, true);
-    fill(directory, authority, &node(&config.base.node.id), now());
+    let settings = config(directory, true, true);
+    fill(directory, authority, &node(&settings.config.node.id), now());
     std::fs::write(directory.join(CA), trusted).expect("written");
-    Tls::open(&config, &Metrics::new()).expect("valid files").expect("a directory")
+    Tls::open(&settings, &Metrics::new()).expect("valid files").expect("a directory")
 }
 
 #[tokio::test]

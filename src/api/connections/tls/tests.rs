@@ -39,7 +39,7 @@ pub(super) fn config(directory: &Path, required: bool, peer_certificates: bool) 
     config.security.dir = Some(directory.to_owned());
     config.security.required = required;
     config.security.peer_certificates = peer_certificates;
-    NodeSettings { base: config, ..NodeSettings::default() }
+    NodeSettings { config, ..NodeSettings::default() }
 }
 
 pub(super) fn open(directory: &Path) -> Result<Arc<Tls>, String> {

@@ -110,7 +110,7 @@ fn load(directory: &TempDir, settings: &[String]) -> config::NodeSettings {
         ..Sources::default()
     };
     let mut loaded = config::load_settings(&sources).expect("the settings of the test are legal");
-    loaded.base.storage.data_dir = directory.path().join("data");
+    loaded.config.storage.data_dir = directory.path().join("data");
     loaded
 }
 
@@ -233,7 +233,7 @@ async fn export_resumes_after_a_collector_outage() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let settings =
         [format!("kvstore.traces.endpoint={address}"), "kvstore.traces.headers=X-Key=a%20b".into()];
-    let config = load(&directory, &settings).base;
+    let config = load(&directory, &settings).config;
     let metrics = Metrics::new();
     let (tracer, exporter) = start(&config, &metrics).expect("the settings are legal");
     let work = || {
@@ -269,12 +269,12 @@ async fn invalid_trace_headers_are_rejected() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     for header in ["x y=1", "x=%00"] {
         let mut config =
-            load(&directory, &["kvstore.traces.endpoint=127.0.0.1:4317".to_owned()]).base;
+            load(&directory, &["kvstore.traces.endpoint=127.0.0.1:4317".to_owned()]).config;
         config.traces.headers = vec![header.to_owned()];
         let error = start(&config, &Metrics::new()).err().expect(header);
         assert!(error.contains("kvstore.traces.headers"), "{error}");
     }
-    let config = load(&directory, &[]).base;
+    let config = load(&directory, &[]).config;
     let (tracer, exporter) = start(&config, &Metrics::new()).expect("nothing is asked for");
     assert!(exporter.is_none() && !tracer.samples(None));
 }
@@ -287,7 +287,7 @@ async fn samplers_decide_as_specified() {
         let settings = format!("endpoint={address} {settings}");
         let settings: Vec<_> =
             settings.split(' ').map(|it| format!("kvstore.traces.{it}")).collect();
-        start(&load(&directory, &settings).base, &Metrics::new()).expect("valid settings").0
+        start(&load(&directory, &settings).config, &Metrics::new()).expect("valid settings").0
     };
     let parent = |digit, is_sampled| {
         let trace = TraceId::from_hex(&[digit; 32]).expect("hex digits");

@@ -53,7 +53,7 @@ async fn export_retries_only_transient_failures() {
         "headers=X-Key=a%20b",
         "attributes=service.name=shop,service.instance.id=pod-1,team=a%2Cb",
     ];
-    let config = load(&directory, &settings.map(|it| format!("kvstore.traces.{it}"))).base;
+    let config = load(&directory, &settings.map(|it| format!("kvstore.traces.{it}"))).config;
     let metrics = Metrics::new();
     let (tracer, _exporter) = start(&config, &metrics).expect("valid settings");
     for (name, attempts) in [("retried", 3), ("invalid", 1), ("next", 1)] {

@@ -91,7 +91,7 @@ fn configure(url: &str, protocol: &str, trusted: &str, issuer: &Authority) -> (C
         std::fs::write(&path, pem).expect("writable");
         settings.push(format!("kvstore.traces.{name}-file={}", path.display()));
     }
-    (load(&directory, &settings).base, directory)
+    (load(&directory, &settings).config, directory)
 }
 
 #[tokio::test]
