@@ -38,7 +38,7 @@ pub(super) async fn check_full_stop(
     });
     let Ok(Some((identity, state))) = inspected.await else { return Ok(()) };
 
-    let config = &settings.base;
+    let config = &settings.config;
     let local = bootstrap::local(&identity, config)?;
     if let Some(tls) = tls {
         local.secure_with(Arc::clone(tls.security()));
@@ -68,7 +68,7 @@ pub(super) async fn check_full_stop(
 
 /// Returns the identity of the data directory, if it has other members and needs a migration.
 fn unmigrated_member(settings: &NodeSettings) -> Option<Identity> {
-    let identity = Identity::inspect(&RealFileSystem, &settings.base.storage.data_dir)?;
+    let identity = Identity::inspect(&RealFileSystem, &settings.config.storage.data_dir)?;
     let ClusterRole::Member(MembershipState::Formed(formed)) = &identity.place else { return None };
     (formed.members.len() > 1 && identity.awaits_migration()).then_some(identity)
 }
@@ -76,10 +76,10 @@ fn unmigrated_member(settings: &NodeSettings) -> Option<Identity> {
 /// Reads the cluster state without writing, because the configuration may list no addresses. Errors
 /// are left to the start, which opens the same files.
 fn stored_state(settings: &NodeSettings) -> Option<ClusterState> {
-    let directory = &settings.base.storage.data_dir;
+    let directory = &settings.config.storage.data_dir;
     let fs = open_sources(settings, &encrypted_paths(directory)).ok()?;
 
     let parts = (directory.join(Engine::Lsm.as_str()), directory.join(LOG));
-    let name = NodeName(settings.base.node.id.clone());
+    let name = NodeName(settings.config.node.id.clone());
     SurvivingNode::open(&fs, directory, parts, name).ok()?.cluster_state().ok()
 }
