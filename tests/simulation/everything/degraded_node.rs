@@ -193,7 +193,8 @@ fn user_changes_and_checks_do_not_wait_for_a_degraded_node() {
             let ((), pending) = promptly("a change of the users", Box::pin(change)).await;
             assert!(pending.iter().all(|name| name == deployment.cluster.name(VICTIM)));
 
-            let report = timeout(PROMPT, node.check_group(GroupId(0))).await.expect("in time");
+            let report =
+                timeout(PROMPT, node.checker.check_group(GroupId(0))).await.expect("in time");
             assert_eq!(report.verdict, Verdict::Inconclusive);
             assert_eq!(report.replicas.iter().filter(|it| it.digest.is_some()).count(), 2);
         })

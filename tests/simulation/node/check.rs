@@ -145,7 +145,7 @@ fn altered_replica_is_replaced_under_load_even_if_it_leads() {
         let victim = if seed % 2 == 0 { leader } else { follower.expect("a follower") };
         let old = cluster.running(victim).expect("up").replica(GROUP).id();
         alter(&cluster, victim, GROUP);
-        let report = node(&cluster, coordinator).check_group(GROUP).await;
+        let report = node(&cluster, coordinator).checker.check_group(GROUP).await;
         assert_eq!(report.verdict, Verdict::Diverged, "{report:#?}");
         assert_eq!(with_status(&report, ReplicaStatus::Diverged), [cluster.name(victim)]);
         assert_eq!(node(&cluster, victim).settings().metrics.checks.replacements.get(), 1);
@@ -169,7 +169,7 @@ fn without_a_majority_nothing_is_replaced() {
         let before = replica_ids(&cluster, GROUP);
         alter(&cluster, 1, GROUP);
         alter(&cluster, 2, GROUP);
-        let report = node(&cluster, 0).check_group(GROUP).await;
+        let report = node(&cluster, 0).checker.check_group(GROUP).await;
         assert_eq!(report.verdict, Verdict::NoMajority, "{report:#?}");
         sleep(PATIENCE).await;
         assert_eq!(replica_ids(&cluster, GROUP), before);
@@ -181,7 +181,7 @@ fn without_a_majority_nothing_is_replaced() {
         let meta = Arc::clone(node(&cluster, 0).meta());
         meta.change(|state| state.renew_replica(ShardId(0), rebuilt)).await.expect("two are left");
         wait_until_replaced(&cluster, rebuilt).await;
-        assert_eq!(node(&cluster, 0).check_group(GROUP).await.verdict, Verdict::Diverged);
+        assert_eq!(node(&cluster, 0).checker.check_group(GROUP).await.verdict, Verdict::Diverged);
         wait_until_replaced(&cluster, last).await;
         assert_all_consistent(&cluster, 0).await;
         cluster.end().await;
@@ -196,7 +196,7 @@ fn corrupt_replica_is_replaced() {
         let victim = usize::try_from(seed % 3).expect("it is small");
         let old = cluster.running(victim).expect("up").replica(GROUP).id();
         corrupt(&cluster, victim);
-        let report = node(&cluster, 0).check_group(GROUP).await;
+        let report = node(&cluster, 0).checker.check_group(GROUP).await;
         assert_eq!(report.verdict, Verdict::Corrupt, "{report:#?}");
         assert_eq!(with_status(&report, ReplicaStatus::Corrupt), [cluster.name(victim)]);
         wait_until_replaced(&cluster, old).await;
@@ -225,11 +225,11 @@ fn survivors_of_corruption(seed: u64, victims: &[NodeIndex]) -> (Vec<NodeIndex>,
         for victim in victims {
             corrupt(&cluster, *victim);
         }
-        assert_eq!(node(&cluster, 0).check_group(GROUP).await.verdict, Verdict::Corrupt);
+        assert_eq!(node(&cluster, 0).checker.check_group(GROUP).await.verdict, Verdict::Corrupt);
         sleep(Duration::from_mins(1)).await;
 
         let survivors = (0..3).filter(|index| id_on(*index) == before[*index]).collect();
-        let verdict = node(&cluster, 0).check_group(GROUP).await.verdict;
+        let verdict = node(&cluster, 0).checker.check_group(GROUP).await.verdict;
         cluster.end().await;
         (survivors, verdict)
     })
@@ -279,7 +279,10 @@ fn two_corrupt_meta_replicas_are_not_given_up_together() {
         let cluster = founded(Shape { large_memtables: true, ..shape() }, seed).await;
         corrupt_group(&cluster, 0, GroupId::META);
         corrupt_group(&cluster, 1, GroupId::META);
-        assert_eq!(node(&cluster, 2).check_group(GroupId::META).await.verdict, Verdict::Corrupt);
+        assert_eq!(
+            node(&cluster, 2).checker.check_group(GroupId::META).await.verdict,
+            Verdict::Corrupt
+        );
         sleep(PATIENCE * 2).await;
 
         let exits = [0, 1, 2].map(|index| node(&cluster, index).failure().is_some());
@@ -296,7 +299,7 @@ fn lower_replication_factor_keeps_the_only_intact_replica() {
         let cluster = founded(shape, seed).await;
         let before = replica_ids(&cluster, GROUP);
         corrupt(&cluster, cluster.leader(GROUP).expect("a leader"));
-        assert_eq!(node(&cluster, 0).check_group(GROUP).await.verdict, Verdict::Corrupt);
+        assert_eq!(node(&cluster, 0).checker.check_group(GROUP).await.verdict, Verdict::Corrupt);
 
         let meta = Arc::clone(node(&cluster, 0).meta());
         let lowered = meta.change(|state| {
@@ -321,7 +324,7 @@ fn single_node_reports_corruption_and_keeps_its_replica() {
         assert_all_consistent(&cluster, 0).await;
         let before = replica_ids(&cluster, GROUP);
         corrupt(&cluster, 0);
-        let report = node(&cluster, 0).check_group(GROUP).await;
+        let report = node(&cluster, 0).checker.check_group(GROUP).await;
         assert_eq!(report.verdict, Verdict::Corrupt, "{report:#?}");
         sleep(PATIENCE).await;
         assert_eq!(replica_ids(&cluster, GROUP), before);
@@ -336,7 +339,7 @@ fn diverged_meta_replica_is_given_up_and_its_node_exits() {
     for_seeds(1, async |seed| {
         let cluster = founded(shape(), seed).await;
         alter(&cluster, 1, GroupId::META);
-        let report = node(&cluster, 0).check_group(GroupId::META).await;
+        let report = node(&cluster, 0).checker.check_group(GroupId::META).await;
         assert_eq!(with_status(&report, ReplicaStatus::Diverged), [cluster.name(1)]);
         wait("the node exits", || node(&cluster, 1).failure().is_some()).await;
         for index in 0..3 {
@@ -365,12 +368,12 @@ fn down_or_lagging_replica_makes_the_check_inconclusive() {
 
         // The follower responds to the coordinator, but receives no entries.
         cluster.detach_replica(victim, GROUP);
-        let detail = assert_inconclusive(node(&cluster, outsider).check_group(GROUP).await);
+        let detail = assert_inconclusive(node(&cluster, outsider).checker.check_group(GROUP).await);
         assert!(detail.contains("did not apply"), "{detail}");
         cluster.attach_replica(victim, GROUP);
 
         cluster.crash(victim, false);
-        assert_inconclusive(node(&cluster, outsider).check_group(GROUP).await);
+        assert_inconclusive(node(&cluster, outsider).checker.check_group(GROUP).await);
 
         // After the restart, the replica replays the log entries of both consistency checks, which
         // must not make it hash its state.
@@ -394,7 +397,7 @@ fn rate_limits_a_check_and_writes_continue_meanwhile() {
         let (slow, rate) = (node(&cluster, 1), 500);
         slow.checker.set_check_rate(rate);
         let (load, started) = (load(&cluster), Instant::now());
-        let report = node(&cluster, 0).check_group(GROUP).await;
+        let report = node(&cluster, 0).checker.check_group(GROUP).await;
         assert_eq!(report.verdict, Verdict::Consistent, "{report:#?}");
         let seconds = slow.settings().metrics.checks.read_bytes.get() / rate;
         assert!(seconds >= 3 && started.elapsed().as_secs() >= seconds, "{seconds} s");

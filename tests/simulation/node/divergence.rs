@@ -299,7 +299,10 @@ fn known_mismatch_is_resolved_before_anything_is_copied() {
         it.corrupt(it.leader);
         it.cluster.crash(stopped, true);
         wait("the meta group has a leader", || it.cluster.leader(GroupId::META).is_some()).await;
-        assert_eq!(it.node(it.leader).check_group(it.source).await.verdict, Verdict::NoMajority);
+        assert_eq!(
+            it.node(it.leader).checker.check_group(it.source).await.verdict,
+            Verdict::NoMajority
+        );
         it.cluster.start(stopped).await.expect("starts");
 
         it.begin().await;
@@ -335,7 +338,7 @@ fn move_does_not_replace_a_healthy_replica_with_a_copy_of_a_corrupt_leader() {
         wait_long("the replica has moved", || it.cluster.check_converged().is_ok()).await;
 
         // A check makes the state of the majority the only one.
-        node.check_group(it.source).await;
+        node.checker.check_group(it.source).await;
         let are_equal = || matches!(it.values()[..], [a, b, c] if a == b && b == c);
         wait_long("the replicas are equal", are_equal).await;
     };
