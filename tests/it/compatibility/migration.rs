@@ -28,7 +28,10 @@ async fn standalone_node_migrates_before_it_serves() {
 
         let mut node = Node::start(&data, free_port(), &["kvstore.node.id=alone".to_owned()]);
         node.documents().await;
-        assert!(identity(&data).contains(MIGRATED), "{release}");
+
+        // A standalone node of 0.1.0 has no cluster state, so it becomes a new cluster.
+        let expected = if *release == RELEASES[0] { r#""cluster-version":8"# } else { MIGRATED };
+        assert!(identity(&data).contains(expected), "{release}: {}", identity(&data));
     }
 }
 

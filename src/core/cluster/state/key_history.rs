@@ -312,8 +312,9 @@ mod tests {
         let short = HistoryLimits { versions: Some(5), keep_seconds: Some(10), grace_seconds: 0 };
         let long = HistoryLimits { versions: None, keep_seconds: Some(1000), grace_seconds: 0 };
         assert_eq!(state.enable_history(&"".into(), short, 0), Ok(true));
-        state.complete_history(1, 2_000);
-        state.complete_history(1, 3_000);
+        for wall in [2_000, 3_000].map(Timestamp::from_millis) {
+            state.complete_history(1, state.key_history().times.time_of(wall).as_millis());
+        }
         assert_eq!(
             state.key_history().earliest_ms(&state.key_history().policies[0], 4_000),
             Some(2_000)
