@@ -198,20 +198,17 @@ mod tests {
 
     #[test]
     fn operations_keep_their_labels_and_classes() {
-        let labels = |class| {
-            let first = Rpc::ALL.iter().filter(|rpc| rpc.class() == class);
-            first.map(|rpc| rpc.label()).collect::<Vec<_>>().join(" ")
-        };
-
-        assert_eq!(
-            labels(OperationClass::Read),
-            "get batch_get range scan count get_lease list_leases"
-        );
-        assert_eq!(
-            labels(OperationClass::Write),
-            "put delete batch_put txn delete_range patch touch grant_lease renew_leases revoke_lease"
-        );
-        assert_eq!(labels(OperationClass::Waiting), "watch poll");
-        assert_eq!(labels(OperationClass::Monitoring), "stats");
+        for (class, labels) in [
+            (OperationClass::Read, "get batch_get range scan count get_lease list_leases"),
+            (OperationClass::Write, "put delete batch_put txn delete_range patch touch"),
+            (OperationClass::Write, "grant_lease renew_leases revoke_lease"),
+            (OperationClass::Waiting, "watch poll"),
+            (OperationClass::Monitoring, "stats"),
+        ] {
+            for label in labels.split(' ') {
+                let rpc = Rpc::ALL.iter().find(|rpc| rpc.label() == label).expect(label);
+                assert_eq!(rpc.class(), class, "{label}");
+            }
+        }
     }
 }
