@@ -107,6 +107,12 @@ impl<'a> Scan<'a> {
     /// Opens a stream of the remaining items. This call has its own retries.
     async fn open(&self, deadline: Instant) -> Result<Stream<ScanResponse>, Failure> {
         let is_filtered = !self.request.filter.is_empty();
+        if is_filtered {
+            // Silence is normal for this stream, so a short call finds an endpoint that responds.
+            let client = &*self.client;
+            client.with_failover(|| client.read_ring_once()).await?;
+        }
+
         let limit = if is_filtered { FILTERED_SILENCE_MAX } else { self.client.timeout };
         let policy = CallPolicy::stream(limit);
         let scan = |channel, request| async move { kv(channel).scan(request).await };
