@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
-use kvstore_client::{ChangeKind, Client, ErrorKind, Result};
+use kvstore_client::{ChangeKind, Client, ErrorKind, Field, Result};
 
 use crate::proxy::{Mode, Proxy};
 use crate::{eventually, in_time, kind, next, node, setup};
@@ -78,6 +78,20 @@ async fn cache_fails_over_within_its_own_timeout() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn first_filtered_scan_skips_a_frozen_endpoint() -> Result<()> {
+    let (direct, key) = setup();
+    direct.put_text(&key, r#"{"age":7}"#).await?;
+    let proxy = Proxy::start().await;
+    proxy.set(Mode::Freeze);
+    let endpoints = [proxy.endpoint.clone(), node::endpoint()];
+    let client = Client::builder().endpoints(endpoints).routing(false).build()?;
+
+    let mut scan = client.scan().prefix(&key).filter(Field::at("/age").less(&18)).stream();
+    assert_eq!(next(&mut scan).await.key(), key);
+    Ok(())
 }
 
 #[tokio::test]
