@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvstore_backup::points::simulated::{SimArchive, SimWriter};
-use kvstore_db::router::Router;
 use kvstore_db::shard::ChangeLogLimits;
 use kvstore_simulator::NodeIndex;
 use kvstore_storage::util::fs::FileSystem;
