@@ -11,9 +11,8 @@ async fn every_kind_of_write_reports_the_quota() -> Result<()> {
     let (client, tenant) = setup();
     let fresh_key = || format!("{tenant}{}", rand::random::<u64>());
 
-    let mut quota = SetQuotaRequest::default();
-    quota.prefix = Some(tenant.clone());
-    quota.max_keys = Some(1);
+    let quota =
+        SetQuotaRequest { prefix: Some(tenant.clone()), max_keys: Some(1), ..Default::default() };
     client.raw().set_quota(quota).await?;
     eventually(async || Ok(client.put(fresh_key(), &1).await.is_err())).await;
 
@@ -28,8 +27,7 @@ async fn every_kind_of_write_reports_the_quota() -> Result<()> {
     let session = client.session().await?;
     assert_eq!(kind(session.send(client.put(key, &1)).await?.await), QuotaExceeded);
 
-    let mut removal = DeleteQuotaRequest::default();
-    removal.prefix = Some(tenant);
+    let removal = DeleteQuotaRequest { prefix: Some(tenant), ..Default::default() };
     assert!(client.raw().delete_quota(removal).await?.deleted);
     Ok(())
 }
