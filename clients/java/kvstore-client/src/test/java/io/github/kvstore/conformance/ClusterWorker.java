@@ -11,9 +11,9 @@ import java.time.Duration;
 import java.util.Scanner;
 
 /**
- * The program that tests/system/clients/cluster.py drives. For each input line "PREFIX COUNT",
- * it puts and gets that many keys, and prints "done". It holds a lock throughout, which must
- * survive the killed node.
+ * The program that tests/system/clients/cluster.py drives. For each input line "PREFIX COUNT", it
+ * puts and gets that many keys, and prints "done". It holds a lock throughout, which must survive
+ * the killed node.
  */
 final class ClusterWorker {
   /** Long enough for an election. */
