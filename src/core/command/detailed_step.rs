@@ -1,5 +1,4 @@
-//! The result of a two-phase commit step, with the details that [`TxnStepResult`] cannot hold because
-//! it is a released type.
+//! The result of a two-phase commit step, with its quota findings and its history time.
 
 use kvstore_storage::util::time::Timestamp;
 

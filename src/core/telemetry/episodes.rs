@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 ///
 /// ```
 /// # use std::time::Duration;
-/// # use crate::telemetry::Episode;
+/// # use kvstore_core::telemetry::Episode;
 /// let full = Episode::new(Duration::ZERO);
 /// assert!(full.met(), "it begins: log it");
 /// assert!(!full.met(), "it continues");

@@ -24,7 +24,7 @@ impl ClusterClock {
         Arc::new(Self { host: Arc::clone(host), clock_correction_ms: AtomicI64::new(0) })
     }
 
-    /// Returns the wall time, corrected by the last [`Node::measure_cluster_time`].
+    /// Returns the wall time, corrected by the last [`Self::measure_cluster_time`].
     pub fn cluster_time(&self) -> Timestamp {
         let correction_ms = self.clock_correction_ms.load(Ordering::Relaxed);
         Timestamp::from_millis(

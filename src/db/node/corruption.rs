@@ -7,7 +7,7 @@
 //! | at run time, in a table that a read, a compaction, a backup or a failed transfer (`scrub`) touches | votes, and serves what it can read | the cluster replaces it once the other live replicas form a quorum |
 //! | in the shared log | no replica runs, because each may have lost its Raft vote ([`lose_log`]) | the cluster replaces all of them |
 //! | in the meta group's replica | does not run ([`check_meta`]) | the node requests a new replica from its peers before it starts |
-//! | by a consistency check: corrupt, or diverged from the majority ([`Node::condemn`]) | runs until it is replaced | for a shard, as for a table block; for the meta group, the node restarts and requests a new replica |
+//! | by a consistency check: corrupt, or diverged from the majority ([`Corruption::condemn`]) | runs until it is replaced | for a shard, as for a table block; for the meta group, the node restarts and requests a new replica |
 //!
 //! To replace a replica, the node asks the cluster to retire the replica id
 //! (`ClusterState::renew_replica`). Once a quorum has confirmed that, the node erases the replica

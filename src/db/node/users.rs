@@ -141,7 +141,7 @@ impl Users {
         acknowledged.await.into_iter().flatten().collect()
     }
 
-    /// The first half of [`Node::change_users`], which commits the change.
+    /// The first half of [`Self::change_users`], which commits the change.
     pub async fn commit_users<T>(
         &self,
         transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,

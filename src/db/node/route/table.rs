@@ -2,8 +2,8 @@
 //!
 //! The routes of generation 0 exist from the start, and the router finds all later routes through
 //! them. A later route is created for a local replica at startup, or when a cluster state names its
-//! layout. Routes are never removed, because released functions return borrows of them. A **retired**
-//! route has no task, and only redirects or rejects commands (`redirect.rs`).
+//! layout. Routes are never removed, because the router lends them out without a reference count.
+//! A **retired** route has no task, and only redirects or rejects commands (`redirect.rs`).
 //!
 //! # Invariants
 //!
