@@ -16,7 +16,7 @@ use mime::Mime;
 ///
 /// # Errors
 ///
-/// INVALID_JSON if the body is not valid in its encoding, or the encoding is unknown.
+/// INVALID_JSON if the body is not valid in its encoding, or the encoding is unknown or doubtful.
 pub(crate) fn utf8(headers: &HeaderMap, mut body: Bytes) -> Result<Bytes> {
     let length = match decode(headers, &body).map_err(|why| Error::new(Reason::InvalidJson, why))? {
         Cow::Borrowed(text) => text.len(),
@@ -56,6 +56,18 @@ fn decode<'a>(headers: &HeaderMap, body: &'a [u8]) -> std::result::Result<Cow<'a
             .ok_or_else(|| format!("the charset {:.40} is unknown; send UTF-8", name.as_str()))?,
     };
 
+    // Some HTTP libraries add `charset=ISO-8859-1` to any body. Either reading could be the wrong one,
+    // and would be stored garbled.
+    let is_ambiguous = encoding != UTF_8
+        && encoding.is_ascii_compatible()
+        && Encoding::for_bom(body).is_none()
+        && str::from_utf8(body).is_ok_and(|text| !text.is_ascii());
+    if is_ambiguous {
+        return Err("the body is valid UTF-8, but Content-Type names another charset; \
+                    send UTF-8 with charset=utf-8"
+            .to_owned());
+    }
+
     text::decode(body, encoding).map_err(|error| {
         format!("the body, {error}; send UTF-8, or name the encoding with charset= in Content-Type")
     })
@@ -76,10 +88,11 @@ mod tests {
 
     #[test]
     fn charset_selects_the_encoding() {
-        let cases: [(_, &[u8], _); 7] = [
+        let cases: [(_, &[u8], _); 8] = [
+            ("application/json; charset=latin1", b"ascii", "ascii"),
             ("application/json; charset=UTF-8", b"\xc3\xbc\xef\xbf\xbd", "ü\u{fffd}"),
             ("application/json; charset=ISO-8859-1", b"\xfc\x80", "ü€"),
-            ("text/plain;a=b; CHARSET=\"latin1\"", b"\xc3\xbc", "Ã¼"),
+            ("text/plain;a=b; CHARSET=\"latin1\"", b"\xc3\xbc\xfc", "Ã¼ü"),
             ("text/plain; charset=latin1", b"\xef\xbb\xbf\xc3\xbc", "ü"),
             ("application/json; charset=gbk", b"\xc4\xe3", "你"),
             ("application/json; charset=utf-16le", b"1\0", "1"),
@@ -92,7 +105,8 @@ mod tests {
 
     #[test]
     fn invalid_text_is_rejected_with_its_cause() {
-        let cases: [(_, &[u8], _); 5] = [
+        let cases: [(_, &[u8], _); 6] = [
+            ("application/json; charset=latin1", "\"ü\"".as_bytes(), "names another charset"),
             ("application/json", b"[\n\"\xfc\"]", "line 2, column 2: the text is not valid UTF-8"),
             ("application/json; charset=gbk", b"\"\xc4", "not valid GBK"),
             ("application/json; charset=ebcdic", b"1", "the charset ebcdic is unknown"),
