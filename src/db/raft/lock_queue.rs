@@ -105,6 +105,7 @@ impl LockWaitQueue {
         let engine = state.engine();
         let verdicts =
             self.prefetcher.run(&engine, || decide(&*engine), |reader| drop(decide(reader)));
+        assert_eq!(verdicts.len(), all.len(), "no command is dropped");
 
         let mut passed = Vec::new();
         for ((has_waited, queued), verdict) in all.into_iter().zip(verdicts) {
@@ -120,6 +121,7 @@ impl LockWaitQueue {
                 _ if has_waited && !queued.take() => {}
                 LockVerdict::Go => passed.push(queued),
                 LockVerdict::Refuse => {
+                    debug_assert!(queued.age().is_some(), "only a transaction dies in wait-die");
                     queued.answer(&mut std::iter::once(Outcome::Locked), None, None);
                 }
             }

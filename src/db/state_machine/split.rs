@@ -250,6 +250,16 @@ impl SplitState {
         }
     }
 
+    /// True if this state can result from `earlier`: the attempt is not older, and a closed shard has
+    /// reopened only for a later attempt.
+    pub(super) fn follows(self, earlier: Option<Self>) -> bool {
+        earlier.is_none_or(|earlier| match self.attempt.cmp(&earlier.attempt) {
+            Less => false,
+            Equal => earlier.stage != CLOSED || self.stage == CLOSED,
+            Greater => true,
+        })
+    }
+
     /// True if the shard is receiving rows from several sources.
     pub(super) const fn is_merging(self) -> bool {
         self.stage == MERGING

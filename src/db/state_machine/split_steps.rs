@@ -28,6 +28,8 @@ impl CommandBatch<'_> {
             return Ok(false);
         }
 
+        debug_assert!(mark.follows(self.head.mark), "a fenced attempt changes nothing");
+
         if let Split::AlignClock { elapsed_ms, .. } = step {
             let origin = *mark.origin.get_or_insert(self.now);
             self.align_clock(origin.saturating_add(Duration::from_millis(*elapsed_ms)))?;
@@ -82,6 +84,8 @@ impl CommandBatch<'_> {
         let known = self.head.mark.filter(|_| !self.is_etcd());
         let Some(mark) = known.and_then(|it| it.after_reshard(step)) else { return Ok(false) };
 
+        debug_assert!(mark.follows(known), "a fenced attempt changes nothing");
+
         match step {
             Reshard::Drain { .. } => {}
             Reshard::ContinueLog { .. } => self.continue_change_log(),
@@ -129,6 +133,8 @@ impl CommandBatch<'_> {
 
     /// Empties a target before it receives a copy.
     fn discard_data(&mut self) {
+        assert!(!self.head.is_open(), "a shard that serves clients keeps its data");
+
         self.forget_documents();
         self.batch.delete_range(&record::REQUEST, &record::REQUESTS_END);
         self.batch.delete_range(&locks::DECISION, &locks::DECISIONS_END);
@@ -150,6 +156,8 @@ impl CommandBatch<'_> {
     }
 
     fn copy_rows(&mut self, rows: &[CopiedRow], mark: SplitState) -> Result<()> {
+        assert!(!self.head.is_open(), "copied rows never overwrite the writes of clients");
+
         let origin = mark.origin.unwrap_or(self.clock);
         rows.iter().try_for_each(|row| self.copy(row, origin, mark.is_merging()))
     }

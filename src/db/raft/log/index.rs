@@ -111,6 +111,11 @@ impl Index {
         bytes: u64,
         entries: impl Iterator<Item = LogId>,
     ) {
+        debug_assert!(
+            self.spans.back().is_none_or(|last| last.position < position && last.first < self.end),
+            "spans have increasing positions and indexes"
+        );
+
         self.spans.push_back(Span { first: self.end, position, bytes });
         self.bytes += bytes;
 
@@ -135,6 +140,7 @@ impl Index {
             self.bytes -= span.bytes;
         }
         while self.leaders.pop_back_if(|run| run.first >= from).is_some() {}
+        self.check_invariants();
     }
 
     /// Removes the entries before `first`, which may be beyond the end of the log.
@@ -153,6 +159,17 @@ impl Index {
 
         let gone = self.leaders.partition_point(|run| run.first <= first).saturating_sub(1);
         self.leaders.drain(..gone);
+        self.check_invariants();
+    }
+
+    fn check_invariants(&self) {
+        assert!(self.first <= self.end, "the log starts at or before its end");
+        assert!(self.spans.back().is_none_or(|span| span.first < self.end), "no span is obsolete");
+        assert!(
+            self.leaders.back().is_none_or(|run| run.first < self.end),
+            "no leader is obsolete"
+        );
+        debug_assert_eq!(self.bytes, self.spans.iter().map(|span| span.bytes).sum::<u64>());
     }
 
     /// Returns the id of an entry of the log.

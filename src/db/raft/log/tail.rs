@@ -49,6 +49,11 @@ impl Tail {
     }
 
     pub(super) fn push(&mut self, mut entry: Entry) {
+        debug_assert!(
+            self.entries.back().is_none_or(|last| last.log_id.index + 1 == entry.log_id.index),
+            "the cache has no gaps"
+        );
+
         if let EntryPayload::Normal(proposal) = &mut entry.payload {
             *proposal = Proposal::from_bytes(Bytes::copy_from_slice(proposal.bytes()));
         }
@@ -103,6 +108,7 @@ impl Tail {
 
     /// Shrinks the deque if most of its capacity is unused.
     fn trim(&mut self) {
+        debug_assert_eq!(self.entries.is_empty(), self.bytes == 0, "each entry is counted once");
         if self.entries.capacity() > 4 * self.entries.len() + 64 {
             self.entries.shrink_to(2 * self.entries.len());
         }

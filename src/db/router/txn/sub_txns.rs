@@ -102,6 +102,10 @@ pub(super) fn participant_results(
                     }
                     other => other.clone(),
                 };
+                debug_assert!(
+                    rest.lists[list][*position as usize].is_none(),
+                    "each operation belongs to one shard"
+                );
                 rest.lists[list][*position as usize] = Some(foreseen);
             }
         }

@@ -145,6 +145,8 @@ struct Copier<'a> {
 impl Copier<'_> {
     /// Keeps copying the changed rows, and pursues the coordinator's goals.
     async fn follow(&mut self) -> Result<Infallible> {
+        assert_eq!(self.position.cursor, SCAN_END, "no goal is reached before the scan ends");
+
         let job = self.job;
         let lag_max = self.node.settings.election_timeout * rpc::SILENCE_TIMEOUTS;
         let mut lagging_since = None;
@@ -241,6 +243,7 @@ impl Copier<'_> {
     /// Copies the last rows of the closed source. If the source reopens meanwhile, the result is
     /// harmless, because that switch has been fenced.
     async fn finish(&mut self, goal: Goal) -> Result<()> {
+        debug_assert_eq!(goal.stage, Stage::Closed, "only a closed source has last rows");
         self.copy_keys(self.changes.take()?).await?;
 
         let replica = self.replica()?;
@@ -317,7 +320,9 @@ impl Copier<'_> {
             let mut chunks = 0;
             while !keys.is_empty() && !injected_bugs::is(Bug::CopyOnce) {
                 let _permit = job.chunks.acquire().await;
+                let before = keys.len();
                 keys = self.copy_chunk(keys).await?;
+                assert!(keys.len() < before, "each chunk takes at least one key");
                 chunks += 1;
             }
 

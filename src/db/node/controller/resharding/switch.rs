@@ -60,6 +60,7 @@ impl<'a> Switch<'a> {
         let starts = Box::pin(log_positions::collect(node, targets, stage)).await?;
 
         loop {
+            debug_assert!(self.blocked_since.is_none(), "the sources serve between two switches");
             let latency = self.prepare().await?;
 
             let started = Instant::now();
@@ -167,6 +168,8 @@ impl<'a> Switch<'a> {
 
     /// Opens the targets, and switches the layout.
     pub(super) async fn commit(&self, closed: ClosedSources) -> Result<()> {
+        assert!(self.blocked_since.is_some(), "the targets open only while the sources are closed");
+
         let ClosedSources { last_version, record, since, limit } = closed;
         let attempt = self.attempt;
         let commit = async {

@@ -34,6 +34,8 @@ type LoggedKeys = (BTreeSet<Vec<u8>>, u64);
 impl Copier<'_> {
     /// Advances the position to `tracked_since`, from which the changed keys are tracked in memory.
     pub(super) async fn replay(&mut self, tracked_since: Watermark) -> Result<()> {
+        debug_assert!(self.is_resumed, "a new copy has no changes to replay");
+
         // The change log comes first, because it is being trimmed.
         if !injected_bugs::is(Bug::ResumeWithoutReplay) {
             self.replay_log(tracked_since.next_change).await?;
@@ -64,6 +66,7 @@ impl Copier<'_> {
             };
 
             self.copy_keys(keys).await?;
+            assert!(next <= end, "later changes are tracked in memory");
             self.position.synced.next_change = next;
             self.checkpoints.save_if_advanced(&self.position).await?;
             self.limit_backlog().await?;

@@ -65,6 +65,7 @@ impl<'a> Copier<'a> {
         self.send(chunk).await?;
 
         self.checkpoints.count_documents(documents, next == SCAN_END);
+        assert!(next > self.position.cursor, "each chunk advances the scan");
         self.position.cursor = next;
         Ok(sizes)
     }
