@@ -37,8 +37,14 @@ impl ShardRoute {
 
     async fn ping_until_replaced(&self, active: &ActiveRoute, node: &NodeName, interval: Duration) {
         loop {
-            let ping =
-                active.settings.transport.call(node, Lane::Control, Bytes::new(), TRANSFER_MAX);
+            // A failed ping is no response, because the request may hang on another connection.
+            let responds = async {
+                let transport = &active.settings.transport;
+                while transport.call(node, Lane::Control, Bytes::new(), TRANSFER_MAX).await.is_err()
+                {
+                    sleep(interval).await;
+                }
+            };
             let replaced = async {
                 // Missing heartbeats have already shown the silence, so the ping needs no head start.
                 if !self.has_overdue_leader() {
@@ -49,8 +55,7 @@ impl ShardRoute {
 
             tokio::select! {
                 biased;
-                // A failed ping counts too, because the request then fails by itself.
-                _ = ping => sleep(interval).await,
+                () = responds => sleep(interval).await,
                 () = replaced => return,
             }
         }
