@@ -32,6 +32,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::bandwidth::{Bandwidth, Flow, Payload};
@@ -87,6 +88,8 @@ struct Endpoint {
     fs: Arc<dyn FileSystem>,
     process: Process,
     incarnation: u64,
+    /// Cancelled when the node goes down.
+    down: CancellationToken,
 }
 
 struct State {
@@ -324,12 +327,15 @@ impl SimNetwork {
         process: Process,
         incarnation: u64,
     ) {
-        self.state.lock().endpoints.insert(node, Endpoint { receiver, fs, process, incarnation });
+        let endpoint =
+            Endpoint { receiver, fs, process, incarnation, down: CancellationToken::new() };
+        self.state.lock().endpoints.insert(node, endpoint);
     }
 
     /// Unregisters a node that is down.
     pub(super) fn disconnect(&self, node: NodeIndex) {
-        self.state.lock().endpoints.remove(&node);
+        let endpoint = self.state.lock().endpoints.remove(&node);
+        endpoint.inspect(|it| it.down.cancel());
     }
 
     fn delay(&self) -> Duration {
@@ -540,7 +546,10 @@ async fn deliver_all(
         tokio::spawn(async move {
             let reply = match first {
                 std::task::Poll::Ready(reply) => reply,
-                std::task::Poll::Pending => work.await,
+                // The connections of a killed process close at once, even during a long poll.
+                std::task::Poll::Pending => {
+                    endpoint.down.run_until_cancelled(work).await.unwrap_or_default()
+                }
             };
             sleep(network.delay()).await;
             let flow = Flow { from: to, to: from, payload: Payload::Replies(lane as u8) };
