@@ -21,7 +21,6 @@ COPY src/bench src/bench
 COPY src/config src/config
 COPY src/core src/core
 COPY src/encryption src/encryption
-COPY src/histogram src/histogram
 COPY src/json src/json
 COPY src/net src/net
 COPY src/storage src/storage

@@ -34,7 +34,7 @@ pub enum Bug {
     FixedTransferTimeout,
     /// Writes are proposed regardless of the bytes that are already in flight.
     UnlimitedWriteWindow,
-    /// A heartbeat response is ignored once openraft has stopped waiting for it.
+    /// A leader sends no heartbeat while the response to the previous one is outstanding.
     IgnoredLateHeartbeat,
     /// A write with an unknown outcome is retried without a request id.
     BlindRetry,
@@ -63,8 +63,6 @@ pub enum Bug {
     LateSharedRead,
     /// The log is purged up to the last applied entry, flushed or not.
     EarlyPurge,
-    /// A restarted replica votes in elections immediately, without the usual waiting period.
-    NoQuarantine,
     /// A node erases a replica just because its local copy of the cluster state does not list it.
     BlindErase,
     /// A node keeps no tombstones for the replicas that it has erased.
@@ -129,21 +127,11 @@ pub enum Bug {
     ReusedSnapshotId,
     /// A watcher gets a token while its initial snapshot contains only part of a transaction.
     EarlyToken,
-    /// An AppendEntries request carries a commit index that the sender learned from a newer leader.
-    LaterCommit,
-    /// A leadership transfer that a former leader started overrides the current leader's lease.
-    StaleTransfer,
     /// Reads rely on openraft's record of the last quorum acknowledgement, which can include
     /// responses that followers sent before the read began.
     StaleAcknowledgement,
-    /// A follower passes a snapshot to openraft without first probing its own log.
-    UnprobedSnapshot,
     /// A leader whose successor does not take over waits for an election.
     AbandonedTransfer,
-    /// A pre-vote round ends when one voter rejects it in favor of an already known leader.
-    CancelledPreVote,
-    /// openraft's ticks keep queuing up while its core task waits for a hung disk.
-    UnboundedTicks,
     /// A node is ready as soon as its groups have leaders, although its replicas lack their data.
     ReadyBeforeCatchUp,
     /// A snapshot transfer stays throttled although no write can commit without its recipient.

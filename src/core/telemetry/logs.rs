@@ -39,13 +39,12 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The openraft modules that log an error whenever a Raft group stops. They are muted because it is
 /// normal for groups to stop during shutdown, and when their replica moves to another node. If a
 /// group stops at any other time, the node logs the cause itself and terminates.
-const SHUTDOWN_TARGETS: [&str; 7] = [
+const SHUTDOWN_TARGETS: [&str; 6] = [
     "openraft::core::heartbeat::worker",
     "openraft::core::raft_core",
     "openraft::core::sm::handle",
     "openraft::core::sm::worker",
     "openraft::raft::raft_inner",
-    "openraft::raft::stream_append",
     "openraft::storage::callback",
 ];
 

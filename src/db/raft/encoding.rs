@@ -10,7 +10,7 @@
 //! | stored membership | optional log id, membership |
 //! | entry | log id, tag (1 byte): `0` blank; `1` proposal (slice); `2` membership |
 //! | append request | vote, optional previous log id, optional committed log id, number of entries (varint), the entries |
-//! | append reply | tag (1 byte): `0` success; `1` partial success (optional log id); `2` conflict; `3` higher vote (vote) |
+//! | append reply | tag (1 byte): `0` success; `2` conflict; `3` higher vote (vote) |
 //! | vote request | vote, optional last log id, leadership transfer flag (1 byte) |
 //! | vote reply | vote, optional last log id, granted (1 byte) |
 //! | transfer request | vote, replica id (varint), optional last log id |
@@ -39,7 +39,6 @@ const PROPOSAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
 const SUCCESS: u8 = 0;
-const PARTIAL_SUCCESS: u8 = 1;
 const CONFLICT: u8 = 2;
 const HIGHER_VOTE: u8 = 3;
 
@@ -193,10 +192,6 @@ pub(super) fn read_append_request(whole: &Bytes, cursor: &mut Cursor<'_>) -> Opt
 pub(super) fn put_append_reply(buffer: &mut Vec<u8>, reply: &AppendReply) {
     match reply {
         AppendReply::Success => buffer.push(SUCCESS),
-        AppendReply::PartialSuccess(upto) => {
-            buffer.push(PARTIAL_SUCCESS);
-            put_maybe_log_id(buffer, upto.as_ref());
-        }
         AppendReply::Conflict => buffer.push(CONFLICT),
         AppendReply::HigherVote(vote) => {
             buffer.push(HIGHER_VOTE);
@@ -208,7 +203,6 @@ pub(super) fn put_append_reply(buffer: &mut Vec<u8>, reply: &AppendReply) {
 pub(super) fn read_append_reply(cursor: &mut Cursor<'_>) -> Option<AppendReply> {
     Some(match cursor.u8()? {
         SUCCESS => AppendReply::Success,
-        PARTIAL_SUCCESS => AppendReply::PartialSuccess(read_maybe_log_id(cursor)?),
         CONFLICT => AppendReply::Conflict,
         HIGHER_VOTE => AppendReply::HigherVote(read_vote(cursor)?),
         _ => return None,
@@ -218,12 +212,18 @@ pub(super) fn read_append_reply(cursor: &mut Cursor<'_>) -> Option<AppendReply> 
 pub(super) fn put_vote_request(buffer: &mut Vec<u8>, request: &VoteRequest) {
     put_vote(buffer, &request.vote);
     put_maybe_log_id(buffer, request.last_log_id.as_ref());
-    buffer.push(request.leadership_transfer.into());
+    buffer.push(request.leadership_transfer_from.is_some().into());
 }
 
+/// Decodes a vote request. A leadership transfer overrides only the lease of the leader that started
+/// it. That leader proposed the candidate's last entry, because a transfer begins only after the
+/// candidate has the leader's whole log, so the message needs only a flag.
 pub(super) fn read_vote_request(cursor: &mut Cursor<'_>) -> Option<VoteRequest> {
     let mut request = VoteRequest::new(read_vote(cursor)?, read_maybe_log_id(cursor)?);
-    request.leadership_transfer = read_bool(cursor)?;
+    if read_bool(cursor)? {
+        request.leadership_transfer_from =
+            request.last_log_id.map(|last| Vote { leader_id: last.leader_id, committed: true });
+    }
     Some(request)
 }
 
@@ -328,7 +328,6 @@ mod tests {
             reads_back(&transfer, put_transfer_request, |_, cursor| read_transfer_request(cursor))?;
             for reply in [
                 AppendReply::Success,
-                AppendReply::PartialSuccess(Some(log_id)),
                 AppendReply::Conflict,
                 AppendReply::HigherVote(vote),
             ] {

@@ -23,7 +23,6 @@ pub(crate) mod entry_memory;
 pub mod files;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
-mod guards;
 pub mod health;
 mod late_heartbeats;
 pub(crate) mod lock_queue;
@@ -42,10 +41,10 @@ mod snapshot_transfers;
 pub mod stalling_disk;
 pub mod state;
 mod suspension;
-#[cfg(any(test, feature = "simulation"))]
-mod test_watch;
+mod transfer_attempts;
 pub mod types;
 pub mod wakeups;
+mod watch_channel;
 pub mod write_order;
 
 pub use self::clock::clock_is_due;

@@ -23,12 +23,9 @@ use kvstore_storage::util::fs::FileSystem;
 use openraft::RaftNetworkFactory;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
-use openraft::raft::{
-    SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderResponse,
-};
+use openraft::raft::{AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderResponse};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::blocking::blocking;
@@ -36,12 +33,12 @@ use super::commits::{CommitDemand, delay_commit_only};
 use super::delivery::{PeerLane, TRANSFER_MAX};
 use super::encoding::entry_bytes;
 use super::files::remove_files;
-use super::guards::{Acknowledgements, TransferAttempts, drop_committed_flag, drop_later_commit};
 use super::health::HealthTable;
-use super::late_heartbeats::PendingHeartbeats;
+use super::late_heartbeats::{Acknowledgements, PendingHeartbeats};
 use super::message::{Envelope, Rejection, Reply, Request};
 use super::snapshot_transfers::{SnapshotTransfer, SnapshotTransfers};
 use super::state::SnapshotData;
+use super::transfer_attempts::TransferAttempts;
 use super::types::{
     AppendReply, AppendRequest, GroupId, LogId, NodeName, ReplicaId, Snapshot, TransferRequest,
     TypeConfig, Vote, VoteReply, VoteRequest,
@@ -61,7 +58,7 @@ const PROBE_FIRST_BYTES: usize = 64 << 10;
 const CORRUPT_SNAPSHOT_DELAY: Duration = Duration::from_secs(30);
 
 type CallError = RPCError<TypeConfig>;
-pub(super) type AppendResult = Result<StreamAppendResult<TypeConfig>, CallError>;
+pub(super) type AppendResult = Result<openraft::raft::AppendResult<TypeConfig>, CallError>;
 
 /// Creates the clients that one replica uses to reach its peers.
 #[derive(Clone)]
@@ -141,12 +138,13 @@ impl Peer {
 
     /// Sends an AppendEntries request immediately, unless this leader has lost its quorum and is
     /// suppressing such requests. The returned future waits for the response.
-    fn send_append(
+    fn append(
         &self,
-        mut request: AppendRequest,
+        request: AppendRequest,
         timeout: Duration,
-    ) -> impl Future<Output = Result<AppendReply, CallError>> + Send + use<> {
-        drop_later_commit(&mut request);
+    ) -> impl Future<Output = AppendResult> + Send + use<> {
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let follower = self.envelope.to;
         let leader = request.vote.leader_id;
         let sent = Instant::now();
@@ -164,20 +162,8 @@ impl Peer {
             if !matches!(reply, AppendReply::HigherVote(_)) {
                 acknowledgements.record(follower, leader, sent);
             }
-            Ok(reply)
+            Ok(append_result(reply, previous, last))
         }
-    }
-
-    /// Like [`Self::send_append`], with the result type of a replication stream.
-    fn append(
-        &self,
-        request: AppendRequest,
-        timeout: Duration,
-    ) -> impl Future<Output = AppendResult> + Send + use<> {
-        let previous = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let reply = self.send_append(request, timeout);
-        async move { reply.await.map(|reply| stream_result(reply, previous, last)) }
     }
 
     /// Like [`Self::append`], but `timeout` excludes the time in transit.
@@ -214,17 +200,20 @@ impl Peer {
             return None;
         }
         let last = has_entry(Some(request.entries.last()?.log_id)).await;
-        let is_missing = matches!(last, Ok(Err(StreamAppendError::Conflict(_))));
+        let is_missing = matches!(last, Ok(Err(AppendError::Conflict { .. })));
         (!is_missing).then_some(last)
     }
 
-    async fn heartbeat(&mut self, request: AppendRequest) -> AppendResult {
+    /// Sends a heartbeat. Returns within `limit`, because openraft sends the next one only then.
+    async fn heartbeat(&mut self, request: AppendRequest, limit: Duration) -> AppendResult {
         debug_assert!(request.entries.is_empty(), "entries need their own acknowledgement");
         let call = self.append(request, self.network.append_timeout);
         if injected_bugs::is(Bug::IgnoredLateHeartbeat) {
             return call.await;
         }
-        self.heartbeats.get_mut().next_response(call).await
+
+        let response = timeout(limit, self.heartbeats.get_mut().next_response(call)).await;
+        response.map_err(|elapsed| unreachable(&elapsed))?
     }
 
     /// Pipelines `requests` and returns their results in order.
@@ -317,25 +306,22 @@ impl Peer {
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotData;
 
-    async fn append_entries(
-        &mut self,
-        request: AppendRequest,
-        option: RPCOption,
-    ) -> Result<AppendReply, CallError> {
-        self.send_append(request, option.soft_ttl()).await
+    async fn append_entries(&mut self, request: AppendRequest, option: RPCOption) -> AppendResult {
+        self.append(request, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, CallError>>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
         if self.lane == Lane::Control {
-            let replies = stream::unfold((self, input), |(peer, mut input)| async move {
-                let reply = peer.heartbeat(input.next().await?).await;
+            let limit = option.hard_ttl();
+            let replies = stream::unfold((self, input), move |(peer, mut input)| async move {
+                let reply = peer.heartbeat(input.next().await?, limit).await;
                 Some((reply, (peer, input)))
             });
             return Box::pin(ready(Ok(replies.boxed())));
@@ -368,7 +354,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteReply, CallError> {
-        self.ask_vote(Request::PreVote(request), &option).await.map(drop_committed_flag)
+        self.ask_vote(Request::PreVote(request), &option).await
     }
 
     async fn full_snapshot(
@@ -401,7 +387,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<TransferLeaderResponse<TypeConfig>, CallError> {
         let expected = request.last_log_id().copied();
         let term = request.from_leader().leader_id.term;
-        // openraft notifies every voter, and drops this future when its timeout expires.
+        // openraft notifies every voter.
         let is_successor = *request.to_node_id() == self.envelope.to;
         let attempts = &self.network.transfer_attempts;
         if is_successor {
@@ -478,21 +464,21 @@ fn unexpected(reply: &Reply) -> CallError {
     unreachable(&format!("unexpected reply {reply:?}"))
 }
 
-/// Converts an AppendEntries reply to the result type of a replication stream.
-fn stream_result(
+/// Converts an AppendEntries reply to openraft's result. `previous` and `last` are the log ids
+/// before and at the end of the request.
+fn append_result(
     reply: AppendReply,
     previous: Option<LogId>,
     last: Option<LogId>,
-) -> StreamAppendResult<TypeConfig> {
+) -> openraft::raft::AppendResult<TypeConfig> {
     match reply {
         AppendReply::Success => Ok(last),
-        AppendReply::PartialSuccess(upto) => Ok(upto),
         AppendReply::Conflict => match previous {
-            Some(previous) => Err(StreamAppendError::Conflict(previous)),
+            Some(log_id) => Err(AppendError::Conflict { log_id, hint: None }),
             // Nothing can conflict with the start of the log, so resend from there.
             None => Ok(None),
         },
-        AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+        AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
     }
 }
 
@@ -554,8 +540,9 @@ mod tests {
         }
     }
 
-    /// Streams `requests` to a peer. Returns the requests on the wire and the number of responses.
-    async fn send(last_index: u64, requests: Vec<AppendRequest>) -> (Vec<AppendRequest>, usize) {
+    /// Streams `requests` to a peer. Returns the previous log index and entry count of each request
+    /// on the wire, and the number of responses.
+    async fn sent(last_index: u64, requests: Vec<AppendRequest>) -> (Vec<(u64, usize)>, usize) {
         let replies =
             Arc::new(Replies { last_index: Mutex::new(last_index), sent: Mutex::default() });
         let network = Network {
@@ -579,13 +566,6 @@ mod tests {
         let answers = peer.stream_append(stream::iter(requests), option).await.expect("it begins");
         let answers = answers.count().await;
         let sent = std::mem::take(&mut *replies.sent.lock());
-        (sent, answers)
-    }
-
-    /// Streams `requests` to a peer. Returns the previous log index and entry count of each request
-    /// on the wire, and the number of responses.
-    async fn sent(last_index: u64, requests: Vec<AppendRequest>) -> (Vec<(u64, usize)>, usize) {
-        let (sent, answers) = send(last_index, requests).await;
         let before = |request: &AppendRequest| request.prev_log_id.expect("there is one").index;
         let sent = sent.iter().map(|request| (before(request), request.entries.len())).collect();
         (sent, answers)
@@ -602,15 +582,6 @@ mod tests {
         assert_eq!((asked, answers), (vec![(4, 0), (5, 0), (5, 0), (6, 0), (5, 1)], 2));
     }
 
-    #[tokio::test]
-    async fn commit_index_of_a_later_leader_is_not_sent() {
-        let later = AppendRequest { leader_commit: Some(entry(3, 9, 0).log_id), ..request(6, 10) };
-        let (sent, _) = send(4, vec![request(5, 10), later]).await;
-        let commits: Vec<_> = sent.iter().map(|request| request.leader_commit).collect();
-        assert_eq!(commits, [Some(entry(1, 5, 0).log_id), None]);
-    }
-
-    /// openraft would apply a further error to the operation that it starts after the first failure.
     #[tokio::test]
     async fn stream_has_no_result_after_its_first_failure() {
         let (asked, answers) = sent(3, vec![request(5, 10), request(6, 10)]).await;

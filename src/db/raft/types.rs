@@ -18,18 +18,16 @@ use kvstore_core::command::{Outcome, Proposal};
 use kvstore_core::types::ShardId;
 use openraft::async_runtime::Instant as _;
 use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_adv};
+use openraft::raft::{AppendError, AppendResult};
 use openraft::type_config::{AsyncRuntime, alias};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
-#[cfg(not(any(test, feature = "simulation")))]
-use openraft_rt_tokio::TokioWatch as Watch;
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng as _, TryRng};
 
 use super::responder::Responder;
-#[cfg(any(test, feature = "simulation"))]
-use super::test_watch::TestWatch as Watch;
+use super::watch_channel::OrderedWatch;
 use crate::state_machine::EntryLimit;
 
 /// The id of a Raft group. A shard's group has the shard's number.
@@ -75,7 +73,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_adv::LeaderId<Self::Term, Self::NodeId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Self::D, Self::NodeId, Self::Node>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<Self::NodeId, Self::Node>;
+    type Payload = EntryPayload<Self::D, Self::Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
@@ -109,8 +109,6 @@ pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot<D> = alias::SnapshotOf<TypeConfig, D>;
 /// Entries from a leader, or a heartbeat.
 pub type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-/// The response to an [`AppendRequest`].
-pub type AppendReply = openraft::raft::AppendEntriesResponse<TypeConfig>;
 /// A candidate's request for a vote.
 pub type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 /// The response to a [`VoteRequest`].
@@ -118,42 +116,37 @@ pub type VoteReply = openraft::raft::VoteResponse<TypeConfig>;
 /// A request to transfer leadership to another replica.
 pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 
-/// The tokio runtime, with three differences.
+/// The response to an [`AppendRequest`] on the wire. Unlike openraft's result, it omits the log ids
+/// that the leader knows from its request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AppendReply {
+    /// The follower's log durably matches the leader's, up to the end of the request.
+    Success,
+    /// The follower lacks the entry that precedes the request.
+    Conflict,
+    /// The follower has voted for a later leader.
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendReply {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
+
+/// The tokio runtime, with two differences.
 ///
 /// * **Panics abort the process.** A group whose task has panicked would accept requests and never
 ///   respond, while openraft's metrics still showed it as healthy. Aborting is safe because the
 ///   process is restarted, and a crash loses no acknowledged write.
 /// * **Randomness can be seeded** with [`seeded`]. With a paused clock on a single thread, a whole
-///   cluster then runs deterministically. Tests also use a different watch channel, because tokio's
-///   channel wakes its receivers in random order.
-/// * **Timers are coalesced.** A `sleep_until` may be delayed by up to [`COALESCE_MAX`] so that it
-///   fires together with others. openraft's only long sleep is each group's tick, 67 ms by default,
-///   which has a random phase. Without coalescing, waking for each group's tick would be most of an
-///   idle node's work.
+///   cluster then runs deterministically, which also needs a different watch channel.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
-
-/// Maximum time by which a timer is delayed so that it fires together with other timers. Elections
-/// may start late by the same amount. A larger value would cause missed heartbeats, and a smaller
-/// value would combine few timers.
-const COALESCE_MAX: Duration = Duration::from_millis(16);
-
-/// Rounds `deadline` up to an instant that other timers share: a multiple of [`COALESCE_MAX`] after
-/// `origin`. Short sleeps are rounded to a finer step (a half, a quarter and so on), so that
-/// rounding never doubles the length of a sleep.
-fn coalesced_deadline(
-    deadline: TokioInstant,
-    now: TokioInstant,
-    origin: TokioInstant,
-) -> TokioInstant {
-    let ahead = COALESCE_MAX.min(deadline - now).as_millis();
-    let Some(step) = ahead.checked_ilog2().map(|log| 1_000_000_u128 << log) else {
-        return deadline;
-    };
-
-    let since = (deadline - origin).as_nanos(); // 0 if `deadline` precedes `origin`
-    deadline + Duration::from_nanos_u128(since.next_multiple_of(step) - since)
-}
 
 /// Sleeps until the next multiple of `interval` since [`origin`]. All callers wake together, so
 /// their messages to the same node are batched.
@@ -165,7 +158,7 @@ pub async fn next_heartbeat(interval: Duration) {
     TokioRuntime::sleep_until(origin + Duration::from_nanos_u128(next)).await;
 }
 
-/// Returns the reference instant for timer coalescing, which all groups of a process share.
+/// Returns the reference instant for aligning heartbeats, which all groups of a process share.
 fn origin() -> TokioInstant {
     static ORIGIN: LazyLock<TokioInstant> = LazyLock::new(TokioInstant::now);
     SEEDED.with_borrow_mut(|seeded| match seeded {
@@ -176,7 +169,7 @@ fn origin() -> TokioInstant {
 
 struct Seeded {
     random: StdRng,
-    /// The simulation's reference instant for timer coalescing ([`origin`]), set on first use.
+    /// The simulation's reference instant for aligning heartbeats ([`origin`]), set on first use.
     origin: Option<TokioInstant>,
 }
 
@@ -277,7 +270,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = Random;
     type Mpsc = TokioMpsc;
-    type Watch = Watch;
+    type Watch = OrderedWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -294,7 +287,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(coalesced_deadline(deadline, TokioInstant::now(), origin()))
+        TokioRuntime::sleep_until(deadline)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -331,12 +324,6 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// Compile-time check that openraft's associated types match the aliases here. Never called.
-const _: fn() = || {
-    fn is<C: RaftTypeConfig<NodeId = ReplicaId, Node = NodeName>>() {}
-    is::<TypeConfig>();
-};
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -349,46 +336,6 @@ mod tests {
     const PANICS: &str = "KVSTORE_TEST_PANICS";
 
     const MILLISECOND: Duration = Duration::from_millis(1);
-
-    #[test]
-    fn coalesced_deadline_is_slightly_later_and_never_earlier() {
-        let origin = TokioInstant::now();
-        for begun in 0..200 {
-            for ahead in 0..200 {
-                let now = origin + MILLISECOND * begun;
-                let deadline = now + MILLISECOND * ahead;
-                let late = coalesced_deadline(deadline, now, origin) - deadline;
-                assert_eq!(
-                    deadline + late,
-                    coalesced_deadline(deadline, now, origin),
-                    "it is not earlier"
-                );
-                assert!(late < COALESCE_MAX && late <= MILLISECOND * ahead, "{ahead} ms: {late:?}");
-            }
-        }
-        let short = origin + Duration::from_micros(999);
-        assert_eq!(coalesced_deadline(short, origin, origin), short, "what is short stays exact");
-        let later = origin + Duration::from_hours(1);
-        assert_eq!(
-            coalesced_deadline(short, origin, later),
-            short,
-            "before the origin nothing is joined"
-        );
-    }
-
-    #[test]
-    fn ticks_of_many_groups_are_coalesced() {
-        let (origin, period) = (TokioInstant::now(), MILLISECOND * 67);
-        let mut moments = BTreeSet::new();
-        for begun in (0..64).map(|group| Duration::from_micros(group * 1_047)) {
-            let mut now = origin + begun;
-            for tick in 1..=15 {
-                now = coalesced_deadline(origin + begun + period * tick, now, origin);
-                moments.insert(now);
-            }
-        }
-        assert!(moments.len() <= 70, "960 ticks in {} moments", moments.len());
-    }
 
     #[tokio::test(start_paused = true)]
     async fn heartbeats_of_all_groups_are_aligned() {

@@ -28,7 +28,6 @@ const RELEASED_BYTES: &str = "\
 01000000000000000000000000000000000702010b030201
 010000000000000000000000000000000007020107030201
 010100
-01010101030200
 010102
 010103030201
 01020302010103020100
@@ -52,10 +51,10 @@ fn entries() -> Vec<Entry> {
 }
 
 fn requests() -> Vec<Request> {
-    let campaign = |leadership_transfer| VoteRequest {
+    let campaign = |leadership_transfer_from| VoteRequest {
         vote: Vote::new(4, 1),
         last_log_id: Some(LAST),
-        leadership_transfer,
+        leadership_transfer_from,
     };
     vec![
         Request::Append(AppendRequest {
@@ -64,8 +63,8 @@ fn requests() -> Vec<Request> {
             entries: entries(),
             leader_commit: Some(FIRST),
         }),
-        Request::Vote(campaign(true)),
-        Request::PreVote(campaign(false)),
+        Request::Vote(campaign(Some(VOTE))),
+        Request::PreVote(campaign(None)),
         Request::Transfer(TransferRequest::new(VOTE, 1, Some(LAST))),
         Request::Confirm(VOTE),
         Request::ReadIndex(Some(VOTE)),
@@ -76,7 +75,6 @@ fn requests() -> Vec<Request> {
 fn replies() -> Vec<Reply> {
     vec![
         Reply::Append(AppendReply::Success),
-        Reply::Append(AppendReply::PartialSuccess(Some(FIRST))),
         Reply::Append(AppendReply::Conflict),
         Reply::Append(AppendReply::HigherVote(VOTE)),
         Reply::Vote(VoteReply { vote: VOTE, vote_granted: false, last_log_id: Some(LAST) }),

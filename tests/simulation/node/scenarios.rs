@@ -414,7 +414,7 @@ fn deposed_leader_is_confirmed_by_no_voter() {
 }
 
 /// A follower that acknowledged the leader just before restarting must not vote for another
-/// candidate while the leader's lease is valid. This rule is called the boot quarantine.
+/// candidate while the leader's lease is valid.
 #[test]
 #[ignore = "long"]
 fn lease_read_fails_after_a_new_leader_has_committed() {
@@ -423,17 +423,6 @@ fn lease_read_fails_after_a_new_leader_has_committed() {
             simulate(seed, async || restart_the_follower_that_answered(seed).await);
         assert!(last_read < replaced_at, "seed {seed}: read {:?} after", last_read - replaced_at);
     }
-}
-
-#[test]
-#[ignore = "long"]
-fn missing_quarantine_is_caught_by_lease_reads() {
-    let is_old = |seed: &u64| {
-        let story = || simulate(*seed, async || restart_the_follower_that_answered(*seed).await);
-        let (last_read, replaced_at) = injected_bugs::with(Bug::NoQuarantine, story);
-        last_read > replaced_at
-    };
-    assert!((0..SEEDS * 4).any(|seed| is_old(&seed)));
 }
 
 /// During a leadership transfer, the old leader rejects commands until a successor is elected,

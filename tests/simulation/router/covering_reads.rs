@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use kvstore_simulator::{PATIENCE, Shape, simulate};
 
+use kvstore_db::raft::types::GroupId;
+use kvstore_simulator::wait;
+
 use super::nodes::{Nodes, wide, within};
 use super::pages::Asked;
 use super::*;
@@ -72,6 +75,13 @@ fn busy_node_spreads_the_reads_of_a_single_shard_over_its_healthy_replicas() {
         let leader = nodes.leader(shard);
         let reader = nodes.node_without_replica(shard);
         let replicas = nodes.asked_by(reader, shard);
+        // A replica serves no reads until it has received the membership.
+        for replica in &replicas {
+            let running = nodes.cluster.running(*replica).expect("up");
+            let has_joined = || running.find_replica(GroupId(0)).is_some_and(|it| !it.is_new());
+            wait("the replica has joined its group", has_joined).await;
+        }
+
         let router = nodes.router(reader);
         let receivers_of = async |reads: usize| {
             nodes.take_requests();

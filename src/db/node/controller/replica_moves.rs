@@ -60,7 +60,7 @@ fn is_due(replica: &Replica, state: &ClusterState) -> bool {
 /// Returns true if the group has learners. Unless a membership change is in progress, they are
 /// leftovers of an earlier change.
 fn has_strays(membership: &StoredMembership) -> bool {
-    membership.membership().learner_ids().next().is_some()
+    membership.membership().non_write_voter_ids().next().is_some()
 }
 
 fn index_of(membership: &StoredMembership) -> u64 {

@@ -80,7 +80,7 @@ impl Replica {
     }
 
     /// Returns true if this node's syncs are known to complete before a request gives up.
-    pub(super) fn is_disk_responsive(&self) -> bool {
+    fn is_disk_responsive(&self) -> bool {
         let own = self.health.get().and_then(|table| table.own());
         own.is_some_and(|own| own.sample.sync_latency <= self.settings.patience())
     }

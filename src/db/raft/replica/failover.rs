@@ -61,10 +61,10 @@ impl Replica {
         (responder == leader).then_some(is_waived)
     }
 
-    /// Returns true while this follower rejects ordinary vote requests to protect a lease.
+    /// Returns true while this follower rejects ordinary vote requests to protect a lease. A restart
+    /// counts as contact with the leader.
     pub(crate) fn withholds_vote(&self) -> bool {
-        self.quarantined.load(Ordering::Acquire)
-            || self.last_contact.silence() <= self.settings.election_timeout
+        self.last_contact.silence() <= self.settings.election_timeout
     }
 
     /// Returns when this follower last had contact with a leader.

@@ -1,23 +1,17 @@
 //! Sends a leader's heartbeats, and suppresses them while the leader has no quorum so that the
-//! other replicas can elect a new leader. Followers acknowledge heartbeats here too.
+//! other replicas can elect a new leader.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::{Instant as _, WatchReceiver as _};
-use openraft::errors::RaftError;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::{OpenRaft, Replica};
-use crate::raft::types::{AppendReply, AppendRequest, ReplicaId, TypeConfig, next_heartbeat};
-
-/// A follower waits for its disk for 1/`SYNC_WAIT_DIVISOR` of the election timeout before it
-/// acknowledges a heartbeat anyway.
-const SYNC_WAIT_DIVISOR: u32 = 20;
+use super::Replica;
+use crate::raft::types::{ReplicaId, next_heartbeat};
 
 impl Replica {
     /// Sends heartbeats while this replica is the leader. The leader goes silent (stops sending
@@ -104,36 +98,6 @@ impl Replica {
                 return;
             }
         }
-    }
-
-    /// Handles an AppendEntries request without entries.
-    ///
-    /// openraft responds only after all earlier entries are synced, so slow disks on all nodes would
-    /// cost the leader its lease. The response only claims that this follower has renewed the lease
-    /// and has stored the log up to `prev_log_id`, so it can be sent as soon as both are true.
-    pub(super) async fn handle_heartbeat(
-        &self,
-        raft: &OpenRaft,
-        request: AppendRequest,
-    ) -> Result<AppendReply, RaftError<TypeConfig>> {
-        debug_assert!(request.entries.is_empty(), "entries must be synced before the response");
-        let AppendRequest { vote, prev_log_id, .. } = request;
-        let received = Some(openraft::async_runtime::Instant::now());
-        let mut response = pin!(raft.append_entries(request));
-        let sync_wait = self.settings.election_timeout / SYNC_WAIT_DIVISOR;
-        if let Ok(response) = timeout(sync_wait, &mut response).await {
-            return response;
-        }
-
-        let flushed = raft.watch_log_progress().get();
-        let is_stored = flushed.is_some_and(|it| it.vote == vote && it.last_log_id >= prev_log_id);
-        let has_renewed = raft.with_raft_state(move |state| {
-            *state.vote_ref() == vote && state.vote_last_modified() >= received
-        });
-        if is_stored && self.is_disk_responsive() && has_renewed.await.unwrap_or(false) {
-            return Ok(AppendReply::Success);
-        }
-        response.await
     }
 
     /// Returns this leader and the replicas that have recently responded to its heartbeats.

@@ -1,11 +1,8 @@
 //! Handles the requests that a replica receives from other nodes.
 
-use std::sync::atomic::Ordering;
-
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::raft::guards::{drop_later_commit, drop_stale_transfer};
 use crate::raft::message::rejection_for;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::{AppendReply, NodeName, Vote, VoteRequest};
@@ -20,6 +17,12 @@ impl Replica {
 
     pub(super) fn not_here(&self, why: &str) -> Reply {
         Reply::Refused(Rejection::NotHere(format!("{}: {why}", self.group)))
+    }
+
+    /// Returns true if this replica's leader gave up its lease for the election, by requesting it
+    /// or with a waiver (`failover.rs`).
+    fn is_authorized_transfer(&self, request: &VoteRequest) -> bool {
+        request.leadership_transfer_from.is_some_and(|leader| Some(leader) == self.log.vote())
     }
 
     /// Confirms this replica's leadership and returns the index that the sender must apply before
@@ -45,7 +48,7 @@ impl Replica {
 
     /// Handles a request from another replica, or a request that another node addresses to the
     /// leader. Forwarded writes are handled in `node/route/` instead.
-    pub async fn handle_request(&self, envelope: &Envelope, mut request: Request) -> Reply {
+    pub async fn handle_request(&self, envelope: &Envelope, request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
             // Reject early, because openraft would log an error for every message sent to its
             // stopped task.
@@ -65,23 +68,9 @@ impl Replica {
             return self.not_here(reason);
         }
 
-        match &mut request {
-            Request::Append(request) => drop_later_commit(request),
-            Request::Vote(request) => drop_stale_transfer(request, self.log.vote()),
-            _ => {}
-        }
-
         match request {
             Request::Append(request) => {
-                let Ok(_appending) = self.appending.try_read() else {
-                    return self.not_here("this replica is about to install a snapshot");
-                };
-
-                let reply = if request.entries.is_empty() {
-                    self.handle_heartbeat(raft, request).await
-                } else {
-                    raft.append_entries(request).await
-                };
+                let reply = raft.append_entries(request).await.map(AppendReply::from);
                 if !matches!(reply, Ok(AppendReply::HigherVote(_))) {
                     self.last_contact.note(Instant::now());
                     // Wake a quiesced replica only after the append, because openraft would
@@ -90,16 +79,8 @@ impl Replica {
                 }
                 reply.map_or_else(|error| self.refuse_failed(&error), Reply::Append)
             }
-            // Reject vote requests shortly after a restart, because this replica may have granted a
-            // leader lease before it restarted. Leadership transfers are exempt, because the leader
-            // gave up its lease by requesting the election, or with a waiver (`failover.rs`).
-            Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
-                if self.quarantined.load(Ordering::Acquire) =>
-            {
-                self.not_here("this replica was just restarted and does not vote yet")
-            }
-            Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
-                if self.is_quiesced_with_leader() =>
+            Request::Vote(request) | Request::PreVote(request)
+                if self.is_quiesced_with_leader() && !self.is_authorized_transfer(&request) =>
             {
                 self.not_here("vote request rejected because the group already has a leader")
             }

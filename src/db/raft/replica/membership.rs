@@ -148,7 +148,8 @@ impl Replica {
             return Ok(Step::Changed);
         }
 
-        let unwanted = now.learner_ids().filter(|replica| !goal.nodes.contains_key(replica));
+        let unwanted =
+            now.non_write_voter_ids().filter(|replica| !goal.nodes.contains_key(replica));
         let unwanted: BTreeSet<ReplicaId> = unwanted.collect();
         if !unwanted.is_empty() {
             self.change(ChangeMembers::RemoveNodes(unwanted), at).await?;

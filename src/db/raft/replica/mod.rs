@@ -14,12 +14,11 @@
 //! | lease waivers and early elections | `failover` |
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
 //! | completing an interrupted bootstrap | `bootstrap` |
-//! | withholding votes after a restart | `quarantine` |
+//! | the first election after a restart | `restart` |
 //! | checking that a returning replica has caught up | `catch_up` |
 //! | degraded nodes and full disks | `degraded`, `full_disks` |
 //! | heartbeats | `heartbeat` |
 //! | quiescing idle groups | `quiescence` |
-//! | pausing openraft's timer | `ticks` |
 //! | requests from other replicas | `inbound` |
 //! | membership changes | `membership` |
 //! | snapshots and log compaction | `log_compaction`, `snapshot_install`, `snapshot_priority` |
@@ -33,8 +32,8 @@
 //!   were acknowledged before that call.
 //! * The errors NO_LEADER, NO_QUORUM, OVERLOADED, DISK_FULL and NOT_SERVING mean that the write was
 //!   definitely not applied.
-//! * A restarted replica does not vote until an election timeout has passed (the boot quarantine),
-//!   because it may have granted a leader lease before it went down, and lease reads depend on that
+//! * A restarted replica does not vote until an election timeout has passed, because
+//!   it may have granted a leader lease before it went down, and lease reads depend on that
 //!   lease. Elections for a leadership transfer, or with a lease waiver, are exempt.
 //!
 //! # Failures
@@ -54,9 +53,8 @@
 //! # Tasks
 //!
 //! In addition to openraft's tasks, each replica has one task that confirms reads, one that sends
-//! heartbeats, one that synchronizes the clock, one that detects a stalled core task, one that checks
-//! whether the replica has caught up, and one that ends the no-voting period after a restart.
-//! [`Replica::stop`] stops all of them.
+//! heartbeats, one that synchronizes the clock, one that checks whether the replica has caught up,
+//! and one that starts the first election after a restart. [`Replica::stop`] stops all of them.
 
 mod batched_reads;
 mod bootstrap;
@@ -73,12 +71,12 @@ mod log_compaction;
 mod membership;
 mod memory_admission;
 mod peer_confirmations;
-mod quarantine;
 mod quiescence;
 mod quorum;
 mod read_rounds;
 mod read_scheduler;
 pub(crate) mod reads;
+mod restart;
 mod settings;
 mod snapshot_install;
 pub(crate) mod snapshot_priority;
@@ -86,7 +84,6 @@ mod standalone;
 pub(crate) mod status;
 #[cfg(test)]
 mod tests;
-mod ticks;
 pub(crate) mod transfer;
 mod writes;
 
@@ -126,13 +123,14 @@ use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{LeaderClockState, is_due};
 use crate::raft::commits::CommitDemand;
-use crate::raft::guards::{Acknowledgements, TransferAttempts};
 use crate::raft::health::HealthTable;
+use crate::raft::late_heartbeats::Acknowledgements;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
 use crate::raft::network::{AnnouncedCommit, Network};
 use crate::raft::snapshot_transfers::SnapshotTransfers;
 use crate::raft::state::{ReplicaState, StateMachine};
+use crate::raft::transfer_attempts::TransferAttempts;
 use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
 
 /// Delay before retrying a command or read that found no leader.
@@ -167,10 +165,6 @@ pub struct Replica {
     announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
     transfer_attempts: Arc<TransferAttempts>,
-    /// AppendEntries requests hold a read lock, so that a snapshot can exclude them.
-    appending: tokio::sync::RwLock<()>,
-    /// True while openraft's core task does not respond (`ticks.rs`).
-    is_core_stalled: Mutex<bool>,
     copies: Arc<SnapshotTransfers>,
     catch_up: CatchUpCheck,
     clock_sync: ClockSync,
@@ -181,7 +175,6 @@ pub struct Replica {
     /// The voter that most recently confirmed this replica's leadership for a read. The next
     /// ReadIndex check contacts this voter first.
     quick_voter: AtomicU64,
-    quarantined: AtomicBool,
     waivers: LeaseWaivers,
     /// The number of terms in which this replica has seen a leader.
     leaders_seen: AtomicU64,
@@ -205,8 +198,8 @@ pub enum StartMode {
     LeadsOthers,
 }
 
-/// Fails if the log was purged beyond the last applied entry. Both openraft and the standalone
-/// replay would skip the missing entries, and the replica would silently lack their writes.
+/// Fails if the log was purged beyond the last applied entry. The standalone replay would skip the
+/// missing entries, and the replica would silently lack their writes.
 fn check_no_gap(group: GroupId, log: &GroupLog, state: &ReplicaState) -> Result<()> {
     let next = state.applied().map_or(0, |applied| applied.index + 1);
     let Some(purged) = log.purged().filter(|purged| purged.index >= next) else { return Ok(()) };
@@ -253,10 +246,7 @@ impl Replica {
             }
         }
 
-        // A restarted replica normally does not vote for one election timeout, to honor any leader
-        // lease that it granted earlier. A new or previously standalone replica has granted no
-        // lease, so it skips this wait.
-        let pristine = log.is_pristine() || mode == StartMode::LeadsOthers;
+        let is_restart = !log.is_pristine() && mode != StartMode::LeadsOthers;
         let silent = Arc::<AtomicBool>::default();
         let network = Network {
             cluster: settings.cluster,
@@ -276,8 +266,7 @@ impl Replica {
         };
 
         let machine = StateMachine::new(Arc::clone(&state));
-        let started = Instant::now();
-        let config = settings.openraft(pristine)?;
+        let config = settings.openraft()?;
         let raft = Raft::new(id, config, network.clone(), log.clone(), machine)
             .await
             .map_err(|fatal| Error::new(Reason::Corruption, format!("{group}: {fatal}")))?;
@@ -288,8 +277,6 @@ impl Replica {
             transfer_attempts: network.transfer_attempts,
             copies: network.copies,
             health: network.health,
-            quarantined: AtomicBool::new(!pristine),
-            leaders_seen: AtomicU64::new(0),
             ..Self::new(group, id, log, state, settings, Consensus::Raft(raft))
         });
 
@@ -302,11 +289,10 @@ impl Replica {
             spawn(Arc::clone(&replica).serve_reads()),
             spawn(Arc::clone(&replica).serve_clock_sync()),
             spawn(Arc::clone(&replica).send_heartbeats(silent)),
-            spawn(Arc::clone(&replica).pause_ticks_during_stalls()),
             spawn(Arc::clone(&replica).serve_catch_up_checks()),
         ];
-        if !pristine {
-            tasks.push(spawn(Arc::clone(&replica).end_quarantine(started)));
+        if is_restart {
+            tasks.push(spawn(Arc::clone(&replica).campaign_after_restart()));
         }
         *replica.tasks.lock() = tasks;
         Ok(replica)
@@ -332,8 +318,6 @@ impl Replica {
             announced: Arc::default(),
             acknowledgements: Arc::default(),
             transfer_attempts: Arc::default(),
-            appending: tokio::sync::RwLock::default(),
-            is_core_stalled: Mutex::new(false),
             copies: Arc::default(),
             catch_up: CatchUpCheck::default(),
             clock_sync: ClockSync::default(),
@@ -341,7 +325,6 @@ impl Replica {
             last_contact: LastLeaderContact::new(),
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
-            quarantined: AtomicBool::new(false),
             waivers: LeaseWaivers::default(),
             leaders_seen: AtomicU64::new(0),
             health: Arc::default(),
@@ -439,7 +422,7 @@ impl Replica {
         match &self.consensus {
             Consensus::Standalone(standalone) => standalone.stop_committing(self.group).await,
             Consensus::Raft(raft) => {
-                if let Err(error) = raft.shutdown().await {
+                if let Err(error) = raft.try_shutdown().await {
                     tracing::error!(group = %self.group, %error, "a Raft task panicked");
                 }
             }

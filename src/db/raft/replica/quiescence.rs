@@ -1,4 +1,4 @@
-//! Quiesces idle groups: openraft gets no ticks and the group sends no heartbeats of its own.
+//! Quiesces idle groups: their election timers stop, and they send no heartbeats of their own.
 //!
 //! Instead, the leader's node lists all of its idle groups in one **coalesced heartbeat**
 //! (`Request::Pulse`) to each other node (`node/coalesced_heartbeats`). A follower stays quiesced
@@ -44,7 +44,7 @@ pub(super) struct Quiescence {
 }
 
 impl Replica {
-    /// Returns true if the replica is quiesced, so openraft gets no ticks.
+    /// Returns true if the replica is quiesced, so it starts no election.
     pub fn is_asleep(&self) -> bool {
         self.sleep.is_asleep.load(Ordering::Acquire)
     }
@@ -114,7 +114,7 @@ impl Replica {
         agrees
     }
 
-    /// Resumes openraft's ticks. Returns true if the replica was quiesced.
+    /// Restarts the election timer. Returns true if the replica was quiesced.
     pub(crate) fn wake(&self) -> bool {
         let mut idle = lock_beside_io(&self.sleep.idle);
         *idle = None;
@@ -152,12 +152,14 @@ impl Replica {
         (is_present && self.state.applied() == Some(last)).then_some(last)
     }
 
-    /// Sets the quiesced flag and pauses or resumes openraft's ticks. Returns true if the flag
-    /// changed.
+    /// Sets the quiesced flag and stops or restarts the election timer. Returns true if the flag
+    /// changed. The caller holds the `idle` mutex, which orders concurrent changes.
     fn set_quiesced(&self, is_asleep: bool) -> bool {
         let changes = self.sleep.is_asleep.swap(is_asleep, Ordering::AcqRel) != is_asleep;
         if changes {
-            self.update_ticks();
+            if let Ok(raft) = self.raft() {
+                raft.runtime_config().elect(!is_asleep);
+            }
             self.sleep.woken.notify_one();
         }
         changes

@@ -116,8 +116,8 @@ impl Replica {
     }
 
     /// Confirms a read index from openraft with a quorum, and returns the entry that reads wait
-    /// for. openraft's own confirmation is not enough, because it can count a response that the
-    /// follower sent before the read began (see `Acknowledgements` in `raft/guards.rs`).
+    /// for. openraft's own confirmation is not enough, because a late heartbeat response can
+    /// predate the read (`raft/late_heartbeats.rs`).
     pub(super) async fn confirm_read_index(&self, read_index: LogId) -> Option<LogId> {
         if injected_bugs::is(Bug::StaleAcknowledgement) {
             return Some(read_index);

@@ -15,7 +15,6 @@ use openraft::{Config, SnapshotPolicy};
 use uuid::Uuid;
 
 use super::APPEND_ENTRIES_MAX;
-use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::Committers;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::queued::Budget;
@@ -82,15 +81,6 @@ impl Settings {
         self.transport.call(node, Lane::Control, Bytes::new(), self.election_timeout).await.is_ok()
     }
 
-    /// Returns how long a restarted replica withholds its vote: the leader's lease, plus a margin
-    /// for clock drift.
-    pub(super) fn quarantine(&self) -> Duration {
-        if injected_bugs::is(Bug::NoQuarantine) {
-            return Duration::ZERO;
-        }
-        self.election_timeout + self.election_timeout / 20
-    }
-
     /// Returns how long a leader that has lost its quorum stops sending AppendEntries requests.
     /// This is the shortest pause that lets the other replicas elect a new leader. The leader then
     /// sends requests for the same length of time before it pauses again.
@@ -99,7 +89,7 @@ impl Settings {
     }
 
     /// Builds the openraft configuration from these settings.
-    pub(super) fn openraft(&self, pristine: bool) -> Result<Arc<Config>> {
+    pub(super) fn openraft(&self) -> Result<Arc<Config>> {
         let config = Config {
             // Disable openraft's handling of quorum loss, because it would mistake a quiesced group
             // for one without a quorum. Instead, `Replica::send_heartbeats` detects the loss and
@@ -109,7 +99,6 @@ impl Settings {
             // Disable openraft's automatic purging, because it could conflict with a pending purge.
             // The node decides when to purge.
             max_in_snapshot_log_to_keep: u64::MAX,
-            enable_elect: pristine,
             ..config(self.election_timeout, self.heartbeat_interval)
         };
         config.validate().map(Arc::new).map_err(|error| {
@@ -125,10 +114,8 @@ fn config(election_timeout: Duration, heartbeat_interval: Duration) -> Config {
         cluster_name: "kvstore".to_owned(),
         election_timeout_min: millis(election_timeout) * 2 / 3,
         election_timeout_max: millis(election_timeout),
-        // `Replica::send_heartbeats` sends the heartbeats. openraft still derives two things from
-        // `heartbeat_interval`: the heartbeat response timeout, and the tick interval of an idle
-        // group. The tick interval is 13/64 of that setting, or 67 ms for an election timeout of
-        // one second.
+        // `Replica::send_heartbeats` sends the heartbeats. openraft uses `heartbeat_interval`
+        // only as their timeout.
         enable_heartbeat: false,
         heartbeat_interval: millis(election_timeout) / 3,
         heartbeat_min_interval: Some(millis(heartbeat_interval) * 2 / 3),
@@ -137,10 +124,8 @@ fn config(election_timeout: Duration, heartbeat_interval: Duration) -> Config {
         max_append_entries: Some(2 * APPEND_ENTRIES_MAX),
         snapshot_policy: SnapshotPolicy::Never,
         enable_pre_vote: Some(true),
+        // A restarted leader would campaign without a pre-vote, and depose its successor.
         enable_leader_restore: Some(false),
-        // Minimize this openraft buffer, which takes 150 KiB per group by default. It is only used
-        // for statistics that this build does not include.
-        log_stage_capacity: Some(1),
         ..Config::default()
     }
 }

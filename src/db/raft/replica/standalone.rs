@@ -173,6 +173,7 @@ impl StandaloneState {
             current_leader: Some(replica),
             membership_config: Arc::clone(&membership),
             committed_membership_config: membership,
+            last_leader_contact: None,
         };
 
         Self {

@@ -104,7 +104,7 @@ fn write_that_outlasts_every_timeout_is_sent_once() {
 
 #[test]
 fn deep_queue_does_not_depose_the_leader() {
-    let run = || one_large_write(0, SECOND / 2);
+    let run = || one_large_write(0, SECOND * 9 / 10);
     assert_eq!(run(), Ok(()));
 
     let result = injected_bugs::with(Bug::IgnoredLateHeartbeat, run);

@@ -8,7 +8,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use openraft::{EntryPayload, OptionalSend};
 
 use crate::raft::types::Outcomes;
-use crate::raft::types::{LeaderId, LogId, NodeName, ReplicaId, SnapshotMeta};
+use crate::raft::types::{LeaderId, LogId, Membership, SnapshotMeta};
 use crate::raft::types::{StoredMembership, TypeConfig};
 
 #[derive(Debug, Clone, Default)]
@@ -24,7 +24,7 @@ impl Machine {
     }
 }
 
-type Taken = Snapshot<LeaderId, ReplicaId, NodeName, ()>;
+type Taken = Snapshot<LeaderId, Membership, ()>;
 
 impl RaftSnapshotBuilder<TypeConfig> for Machine {
     type SnapshotData = ();

@@ -1,5 +1,5 @@
-//! Reproduces the defects of openraft that `docs/internals/openraft.md` lists. Each scenario runs
-//! with the guard, and again without it to show that the pinned version still has the defect.
+//! Reproduces the defects that `docs/internals/openraft.md` lists. A scenario with a guard runs
+//! with and without it. The other scenarios show that openraft needs no guard.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -70,25 +70,24 @@ fn heartbeat(vote: Vote, previous: u64, commit: u64) -> Request {
     })
 }
 
-/// Starts a leader and delays both followers' acknowledgements of its last write. When this
-/// function returns, the acknowledgements are still undelivered and are older than the lease
-/// duration.
+/// Starts a leader and delays both followers' responses to its next heartbeat.
 async fn leader_with_delayed_responses() -> Fixture {
     let fixture = Fixture::start(StartMode::WithOthers).await;
     fixture.replica.found(members()).await.expect("the group is new");
     sleep(QUIESCE).await;
     fixture.replica.confirm_by_lease().await.expect("replica 1 leads");
+
     fixture.peers.partitioned.store(true, Ordering::Release);
-    let (write, _ticket) = fixture.command(put());
-    drop(fixture.replica.submit(&mut vec![write]).await);
-    sleep(ELECTION_TIMEOUT * 7 / 10).await;
+    while fixture.peers.delayed.lock().len() < 2 {
+        sleep(Duration::from_millis(1)).await;
+    }
     fixture
 }
 
-/// Delivers both delayed responses. The first commits the write, so the leader prepares a request
-/// with the new commit index. openraft then mistakes the second response for an acknowledgement of
-/// that new request.
+/// Delivers both responses once they are older than the lease duration. openraft takes them for
+/// responses to a later heartbeat.
 async fn deliver_responses(fixture: &Fixture) {
+    sleep(ELECTION_TIMEOUT * 7 / 10).await;
     for follower in [2, 3] {
         fixture.peers.deliver(follower);
         sleep(QUIESCE / 5).await;
@@ -97,13 +96,13 @@ async fn deliver_responses(fixture: &Fixture) {
 
 #[test]
 fn follower_ignores_the_commit_index_of_a_later_leader() {
-    assert_only_with(Bug::LaterCommit, async || {
+    run(async {
         let Fixture { replica, .. } = follower(1).await;
         // The cluster has overwritten entry 2, and term 3 has committed up to entry 5.
         let reply = receive(&replica, append(2..=2, log_id(3, 5))).await;
         assert_eq!(reply, Reply::Append(AppendReply::Success));
         sleep(QUIESCE).await;
-        replica.state().applied() != Some(log_id(1, 1))
+        assert_eq!(replica.state().applied(), Some(log_id(1, 1)));
     });
 }
 
@@ -119,13 +118,11 @@ fn only_a_transfer_of_the_current_leader_overrides_its_lease() {
         };
         receive(&replica, Request::Append(heartbeat)).await;
         // The leader of term 1 has asked replica 3 to take over.
-        let (vote, last_log_id) = (Vote::new(2, 3), Some(log_id(1, 1)));
-        let transfer = VoteRequest { vote, last_log_id, leadership_transfer: true };
-        let reply = receive(&replica, Request::Vote(transfer)).await;
+        let reply = request_vote(&replica, 3).await;
         matches!(reply, Reply::Vote(VoteReply { vote_granted: true, .. }))
     };
     assert!(run(is_granted(1)));
-    assert_only_with(Bug::StaleTransfer, async || is_granted(2).await);
+    assert!(!run(is_granted(2)));
 }
 
 #[test]
@@ -133,10 +130,7 @@ fn delayed_response_does_not_confirm_a_later_read() {
     assert_only_with(Bug::StaleAcknowledgement, async || {
         let fixture = leader_with_delayed_responses().await;
         let read = timeout(ELECTION_TIMEOUT, fixture.replica.confirm());
-        let (read, ()) = tokio::join!(read, async {
-            sleep(QUIESCE / 5).await;
-            deliver_responses(&fixture).await;
-        });
+        let (read, ()) = tokio::join!(read, deliver_responses(&fixture));
         matches!(read, Ok(Ok(())))
     });
 }
@@ -163,7 +157,7 @@ fn lease_read_needs_no_peer_while_the_lease_is_valid() {
 
 #[test]
 fn redundant_snapshot_is_acknowledged_only_once_it_is_durable() {
-    assert_only_with(Bug::UnprobedSnapshot, async || {
+    run(async {
         let checkpoint = checkpoint(3).await;
         let Fixture { replica, disk_stalled, .. } = follower(1).await;
         disk_stalled.store(true, Ordering::Release);
@@ -171,18 +165,16 @@ fn redundant_snapshot_is_acknowledged_only_once_it_is_durable() {
         assert!(appended.is_err(), "the entries are committed, but not durable here");
         let vote = Vote::new_committed(1, LEADER);
         let mut install = std::pin::pin!(replica.install_snapshot(vote, checkpoint.path()));
-        if let Ok(reply) = timeout(QUIESCE, &mut install).await {
-            return reply == Reply::Installed(vote);
-        }
+        assert!(timeout(QUIESCE, &mut install).await.is_err(), "the reply precedes the sync");
+
         disk_stalled.store(false, Ordering::Release);
         assert_eq!(timeout(QUIESCE, install).await, Ok(Reply::Installed(vote)));
-        false
     });
 }
 
 #[test]
 fn snapshot_within_the_log_does_not_hold_back_later_entries() {
-    assert_only_with(Bug::UnprobedSnapshot, async || {
+    run(async {
         let checkpoint = checkpoint(3).await;
         let Fixture { replica, .. } = follower(1).await;
         let vote = Vote::new_committed(1, LEADER);
@@ -191,7 +183,7 @@ fn snapshot_within_the_log_does_not_hold_back_later_entries() {
         replica.install_snapshot(vote, checkpoint.path()).await;
         receive(&replica, heartbeat(vote, 5, 5)).await;
         sleep(QUIESCE).await;
-        replica.state().applied() != Some(log_id(1, 5))
+        assert_eq!(replica.state().applied(), Some(log_id(1, 5)));
     });
 }
 
@@ -199,7 +191,7 @@ fn snapshot_within_the_log_does_not_hold_back_later_entries() {
 /// applicable, although the queued second snapshot has already purged that entry.
 #[test]
 fn entries_do_not_overtake_a_queued_snapshot() {
-    assert_only_with(Bug::UnprobedSnapshot, async || {
+    run(async {
         let first = checkpoint(3).await;
         let second = checkpoint(9).await;
         let Fixture { replica, .. } = follower(1).await;
@@ -217,7 +209,7 @@ fn entries_do_not_overtake_a_queued_snapshot() {
 
         replica.state().is_apply_paused.store(false, Ordering::Relaxed);
         sleep(QUIESCE * 10).await;
-        replica.state().applied() != Some(log_id(1, 9))
+        assert_eq!(replica.state().applied(), Some(log_id(1, 9)));
     });
 }
 
@@ -246,6 +238,39 @@ fn heartbeats_are_admitted_during_a_slow_installation() {
 }
 
 #[test]
+fn heartbeat_does_not_wait_for_the_sync_of_later_entries() {
+    run(async {
+        let Fixture { replica, disk_stalled, .. } = follower(1).await;
+        disk_stalled.store(true, Ordering::Release);
+        assert!(timeout(QUIESCE, receive(&replica, append(2..=3, log_id(1, 1)))).await.is_err());
+
+        let heartbeat = heartbeat(Vote::new_committed(1, LEADER), 1, 1);
+        let reply = timeout(QUIESCE, receive(&replica, heartbeat)).await;
+        assert_eq!(reply, Ok(Reply::Append(AppendReply::Success)));
+    });
+}
+
+#[test]
+fn restarted_follower_honors_the_lease_and_then_campaigns() {
+    run(async {
+        let Fixture { replica, .. } = follower(1).await;
+        replica.stop().await;
+        let (log, state) = (replica.log.clone(), Arc::clone(replica.state()));
+        let settings = replica.settings.clone();
+        let started = Replica::start(GROUP, 1, log, state, settings, StartMode::WithOthers).await;
+        let replica = started.expect("the replica restarts");
+
+        sleep(ELECTION_TIMEOUT * 9 / 10).await;
+        let request = VoteRequest::new(Vote::new(2, 3), Some(log_id(1, 1)));
+        let reply = receive(&replica, Request::Vote(request)).await;
+        assert!(matches!(reply, Reply::Vote(VoteReply { vote_granted: false, .. })), "{reply:?}");
+
+        sleep(ELECTION_TIMEOUT * 2 / 10).await;
+        assert!(replica.is_leader());
+    });
+}
+
+#[test]
 fn snapshot_with_entries_of_a_later_leader_is_rejected() {
     run(async {
         let checkpoint = checkpoint(3).await;
@@ -256,45 +281,25 @@ fn snapshot_with_entries_of_a_later_leader_is_rejected() {
     });
 }
 
-/// Asks replica 1 to vote for the leader again, in term 2.
-async fn request_vote(replica: &Replica) -> Reply {
-    let vote = Vote::new(2, LEADER);
-    let request = VoteRequest { vote, last_log_id: Some(log_id(1, 1)), leadership_transfer: true };
+/// Asks replica 1 to vote for `candidate` in term 2, in a transfer from the leader of term 1.
+async fn request_vote(replica: &Replica, candidate: ReplicaId) -> Reply {
+    let request = VoteRequest {
+        vote: Vote::new(2, candidate),
+        last_log_id: Some(log_id(1, 1)),
+        leadership_transfer_from: Some(Vote::new_committed(1, LEADER)),
+    };
     receive(replica, Request::Vote(request)).await
 }
 
 #[test]
 fn one_rejection_does_not_cancel_a_pre_vote() {
-    assert_only_with(Bug::CancelledPreVote, async || {
+    run(async {
         let Fixture { replica, peers, .. } = follower(1).await;
-        request_vote(&replica).await;
+        request_vote(&replica, LEADER).await;
         *peers.rejecting_vote.lock() = Some(Vote::new_committed(2, LEADER));
 
         sleep(ELECTION_TIMEOUT * 3).await;
-        !replica.is_leader()
-    });
-}
-
-#[test]
-fn replica_resumes_after_its_disk_has_hung_for_hours() {
-    assert_only_with(Bug::UnboundedTicks, async || {
-        let Fixture { replica, disk_stalled, .. } = follower(1).await;
-        disk_stalled.store(true, Ordering::Release);
-        assert!(timeout(QUIESCE, request_vote(&replica)).await.is_err(), "the vote needs a sync");
-
-        // Each step lets one tick pass, and skips the fixture's shorter timers.
-        for _ in 0..70_000 {
-            tokio::time::advance(ELECTION_TIMEOUT / 5).await;
-            tokio::task::yield_now().await;
-        }
-        disk_stalled.store(false, Ordering::Release);
-        sleep(QUIESCE).await;
-
-        // Only a new tick can start an election after this heartbeat.
-        let vote = Vote::new_committed(9, LEADER);
-        let _ = timeout(QUIESCE, receive(&replica, heartbeat(vote, 1, 1))).await;
-        sleep(ELECTION_TIMEOUT * 3).await;
-        replica.led_term() != Some(10)
+        assert!(replica.is_leader());
     });
 }
 

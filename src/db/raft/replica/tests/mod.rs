@@ -138,8 +138,8 @@ fn put() -> Change {
 #[derive(Default)]
 struct Peers {
     /// When true, the mock peers behave as if they had elected a newer leader: they reject
-    /// leadership confirmations and drop heartbeats. They still accept entries, but the test
-    /// decides when each response arrives.
+    /// leadership confirmations, and drop all AppendEntries requests but the first. The test decides
+    /// when the response to that request arrives.
     partitioned: AtomicBool,
     /// If set, replica 2 rejects pre-votes with this vote, before replica 3 grants them.
     rejecting_vote: Mutex<Option<Vote>>,
@@ -165,7 +165,7 @@ impl Transport for Peers {
         let partitioned = self.partitioned.load(Ordering::Acquire);
         let reply = match Request::decode(&message).expect("a request").1 {
             Request::Confirm(_) => Reply::Confirmed(!partitioned),
-            Request::Append(request) if partitioned && !request.entries.is_empty() => {
+            Request::Append(_) if partitioned && !self.delayed.lock().contains_key(node) => {
                 let (deliver, delivered) = oneshot::channel();
                 self.delayed.lock().insert(node.clone(), deliver);
                 return Box::pin(async move {
