@@ -16,7 +16,7 @@ def scale(replicas: int) -> None:
 
 
 def manifests() -> None:
-    """The manifests survive lost pods and volumes, scaling, invalid settings and a lost majority."""
+    """The manifests survive lost pods and volumes, scaling, invalid settings, a full stop and a lost majority."""
     installation = Installation("manifests")
     create_cluster_secret()
     shell("kubectl apply -k deploy/kubernetes")
@@ -43,6 +43,10 @@ def manifests() -> None:
         procedures.old_pods_survive_invalid_settings()
         shell("kubectl apply -k deploy/kubernetes-insecure")
         wait_for_pods(3)
+
+    [full_stop] = manual.blocks("upgrading.md", "Full-stop upgrade", "sh")
+    shell(full_stop.replace("YOUR_KUSTOMIZATION", "deploy/kubernetes-insecure"))
+    installation.verify()
 
     procedures.lose_majority_and_recover(installation, lost=[1, 2], survivors=[0])
 
