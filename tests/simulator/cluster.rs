@@ -17,7 +17,7 @@ use kvstore_db::raft::files::remove_files;
 use kvstore_db::raft::log::{LogOptions, LogStore};
 use kvstore_db::raft::process::Process;
 use kvstore_db::raft::state::is_engine_of;
-use kvstore_db::raft::types::{GroupId, NodeName, ReplicaId};
+use kvstore_db::raft::types::{GroupId, NodeName, ReplicaId, spawn};
 use kvstore_db::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Replica};
 use kvstore_encryption::{Converter, KeystreamAudit};
 use kvstore_storage::engine::Environment;
@@ -34,6 +34,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::migration::DataDirectory;
 use super::network::{NodeIndex, SimNetwork, SimTransport};
 use super::{key_rotation, newcomer};
 
@@ -181,6 +182,7 @@ struct Member {
     /// The number of disks that the node has lost.
     lost_disks: u128,
     version_max: Option<u32>,
+    directory: Arc<DataDirectory>,
     has_lease_reads: bool,
     running: Option<Incarnation>,
 }
@@ -224,6 +226,7 @@ impl Cluster {
             incarnations: 0,
             lost_disks: 0,
             version_max: shape.version_max,
+            directory: Arc::default(),
             has_lease_reads: true,
             running: None,
         };
@@ -340,6 +343,12 @@ impl Cluster {
     /// Gives the node a binary that supports the newest cluster version.
     pub fn upgrade(&self, index: NodeIndex) {
         self.members.lock()[index].version_max = None;
+    }
+
+    /// Makes the node start as if an old release had left its data directory, until it learns a
+    /// migrated cluster state that is newer than `state_version`.
+    pub fn require_migration(&self, index: NodeIndex, state_version: u64) {
+        self.members.lock()[index].directory.mark_as_old(state_version);
     }
 
     /// Marks the node as permanently gone.
@@ -566,27 +575,10 @@ impl Cluster {
             StdRng::seed_from_u64(seed),
         ));
         let transport = SimTransport::new(&self.network, index, shared.clone(), clock.clone());
-        let settings = raft::Settings {
-            cluster: Uuid::from_u128(7),
-            node: self.names[index].clone(),
-            election_timeout: self.shape.election_timeout,
-            heartbeat_interval: self.shape.heartbeat_interval,
-            log_keep: self.shape.log_keep,
-            log_sent_bytes: LOG_SENT_BYTES,
-            stale_max: Some(STALE_MAX),
-            follower_reads: self.shape.follower_reads,
-            budget: Budget::new(64 << 20).on_node_with(self.memory_bytes(index)),
-            room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), self.disk_free_min())),
-            safety: Level::Sync,
-            committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
-            transport: transport.clone(),
-            metrics: Arc::default(),
-            clock,
-            outbox: "/node/outbox".into(),
-            fs: shared.clone(),
-        };
+        let settings = self.raft_settings(index, shared.clone(), transport.clone(), clock);
         let (crashed, process) = (CancellationToken::new(), Process::default());
         let downtime = *self.downtime.lock();
+        let directory = Arc::clone(&self.members.lock()[index].directory);
 
         // As in the server, requests wait in the initial shard's route until the node has a state.
         // Without that route, a restarted node would ignore the key groups until then.
@@ -599,7 +591,7 @@ impl Cluster {
                 routes: groups.map(ShardRoute::new).collect(),
                 origin: self.origin(index),
                 is_alone: self.present().len() == 1,
-                awaits_migration: false,
+                awaits_migration: directory.awaits_migration(),
                 log: Arc::clone(&log),
                 environment: environment as Arc<dyn Environment>,
                 settings,
@@ -618,6 +610,10 @@ impl Cluster {
             process.enter(|| started(index, &node));
         }
         process.enter(|| node.start_tasks());
+        if directory.awaits_migration() {
+            let migration = directory.follow_migration(Arc::clone(&node));
+            process.enter(|| spawn(crashed.clone().run_until_cancelled_owned(migration)));
+        }
         let inbound = Arc::new(Inbound(Arc::clone(&node)));
         self.network.connect(index, inbound, shared, process.clone(), number);
         key_rotation::start(converter, &fs);
@@ -632,6 +628,34 @@ impl Cluster {
         let running = Incarnation { node, log, number, crashed, fs, process, transport };
         self.members.lock()[index].running = Some(running);
         Ok(())
+    }
+
+    fn raft_settings(
+        &self,
+        index: NodeIndex,
+        fs: Arc<dyn FileSystem>,
+        transport: Arc<SimTransport>,
+        clock: Arc<SimClock>,
+    ) -> raft::Settings {
+        raft::Settings {
+            cluster: Uuid::from_u128(7),
+            node: self.names[index].clone(),
+            election_timeout: self.shape.election_timeout,
+            heartbeat_interval: self.shape.heartbeat_interval,
+            log_keep: self.shape.log_keep,
+            log_sent_bytes: LOG_SENT_BYTES,
+            stale_max: Some(STALE_MAX),
+            follower_reads: self.shape.follower_reads,
+            budget: Budget::new(64 << 20).on_node_with(self.memory_bytes(index)),
+            room: Arc::new(DiskSpace::new(Arc::clone(&fs), "/node".into(), self.disk_free_min())),
+            safety: Level::Sync,
+            committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),
+            transport,
+            metrics: Arc::default(),
+            clock,
+            outbox: "/node/outbox".into(),
+            fs,
+        }
     }
 
     fn engine_options(&self, seed: u64) -> LsmOptions {

@@ -20,6 +20,7 @@ pub mod defaults;
 mod gray_faults;
 mod invariants;
 mod key_rotation;
+mod migration;
 pub mod nemesis;
 pub mod network;
 pub mod operators;

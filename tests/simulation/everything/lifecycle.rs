@@ -54,6 +54,7 @@ enum Phase {
     GrowToFive,
     Shrink,
     Renew,
+    Migration,
     Upgrade,
     GrayFailure,
     RollingRestart,
@@ -69,6 +70,7 @@ impl Phase {
             Self::GrowToFive => "phase: grow to five",
             Self::Shrink => "phase: shrink",
             Self::Renew => "phase: renew",
+            Self::Migration => "phase: migration",
             Self::Upgrade => "phase: upgrade",
             Self::GrayFailure => "phase: gray failure",
             Self::RollingRestart => "phase: rolling restart",
@@ -127,6 +129,9 @@ impl<'a> Operator<'a> {
         let position = if is_late { self.world.random(3..=6) } else { 2 };
         phases.insert(position, Upgrade);
         phases.insert(self.world.random(position.max(3) + 1..=phases.len()), GrayFailure);
+        if extent == Extent::Full && self.world.one_in(2) {
+            phases.insert(position, Phase::Migration);
+        }
 
         // Runs with random clock jumps do not count downtime, so only the others can miscount it.
         let wrong_clocks_after = self.cluster.counts_downtime().then(|| self.world.pick(&phases));
@@ -168,6 +173,7 @@ impl<'a> Operator<'a> {
             }
             Phase::Shrink => self.shrink().await?,
             Phase::Renew => self.renew().await?,
+            Phase::Migration => Box::pin(self.migrate()).await?,
             Phase::Upgrade => self.upgrade().await?,
             Phase::GrayFailure => self.degrade_one().await?,
             Phase::RollingRestart => Box::pin(self.restart_in_turn()).await?,

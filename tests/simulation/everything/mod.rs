@@ -13,6 +13,7 @@
 //! | `deployment` | a simulated cluster with the API on each node |
 //! | `lifecycle`, `split`, `wrong_clocks` | the operator's phases, and the faults |
 //! | `rolling_restart` | restarts each node as soon as the previous node is ready |
+//! | `migration` | the full-stop upgrade from a version below 7 |
 //! | `overload` | large writes on narrow links |
 //! | `resharding` | a separate lifecycle through 1, 4, 6, 2 and 1 shards |
 //! | `regions` | leader zones, and that lifecycle while regions are cut off |
@@ -35,6 +36,7 @@ mod failover;
 mod injected_bugs;
 mod lifecycle;
 mod liveness;
+mod migration;
 mod overload;
 mod regions;
 mod resharding;
@@ -77,6 +79,7 @@ const RARE_EVENTS: &[&str] = &[
     "fault: full disk",
     "fault: packet loss",
     "fault: during the split",
+    "phase: migration",
     "split: at version 7",
     "split: at the newest version",
     "split: cancelled",
