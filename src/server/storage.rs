@@ -107,7 +107,9 @@ impl Storage {
 
         if matches!(config.storage.engine, Engine::Lsm) {
             // Snapshot reads may pin as much memory as the live memtables are allowed to use.
-            self.router.limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
+            self.router
+                .snapshots()
+                .limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
         }
         let node = self.cluster.node_cell();
         tasks.extend(

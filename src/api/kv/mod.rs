@@ -249,8 +249,12 @@ impl Api {
 
             let items = if validate::is_snapshot(request.consistency) {
                 let router = router.charging(call.memory.account());
-                Box::pin(router.read_keys_atomically(keys, limits.page_bytes, call.deadline))
-                    .await?
+                Box::pin(router.snapshots().read_keys_atomically(
+                    keys,
+                    limits.page_bytes,
+                    call.deadline,
+                ))
+                .await?
             } else {
                 router.read_keys(keys, limits.page_bytes, freshness, call.deadline).await?
             };

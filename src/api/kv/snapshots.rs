@@ -49,7 +49,7 @@ impl OpenSnapshots {
     /// # Errors
     ///
     /// OVERLOADED if the snapshot limit is reached and the client has no older snapshot to release.
-    /// Also returns the errors of [`Router::snapshot`].
+    /// Also returns the errors of [`kvstore_db::router::Snapshots::snapshot`].
     pub(super) async fn take(
         &self,
         router: &Router,
@@ -58,7 +58,7 @@ impl OpenSnapshots {
         deadline: Instant,
     ) -> Result<Snapshot> {
         let charge = self.charge(router, memory)?;
-        let snapshot = router.snapshot_for(query, deadline).await?;
+        let snapshot = router.snapshots().snapshot_for(query, deadline).await?;
         if let Some(charge) = charge {
             self.open.lock().insert(snapshot.id, (charge, Instant::now() + IDLE_MAX));
         }
@@ -78,7 +78,7 @@ impl OpenSnapshots {
         let Some((&oldest, _)) = own.min_by_key(|(_, (_, expires))| *expires) else {
             return Err(error);
         };
-        router.end_snapshot(oldest, Duration::ZERO);
+        router.snapshots().end_snapshot(oldest, Duration::ZERO);
         let mut evicted = self.evicted.lock();
         if evicted.len() == EVICTED_MAX {
             evicted.pop_front();
@@ -111,6 +111,6 @@ impl OpenSnapshots {
     /// Releases the snapshot `id` on all nodes once it has been idle for the given duration.
     pub(super) fn end(&self, router: &Router, id: Uuid, after: Duration) {
         self.expires(id, after);
-        router.end_snapshot(id, after);
+        router.snapshots().end_snapshot(id, after);
     }
 }

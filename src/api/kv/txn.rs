@@ -94,12 +94,12 @@ impl Api {
         let (most, deadline) = (self.read_bytes(context.most_gets(), false), call.deadline);
 
         let proposed = if call.memory.try_reserve_response(most) {
-            Either::Left(router.txn(txn, request_id, deadline)?)
+            Either::Left(router.transactions().txn(txn, request_id, deadline)?)
         } else {
             let memory = call.memory.clone();
             Either::Right(Box::pin(async move {
                 memory.reserve_response(most, deadline).await?;
-                router.txn(txn, request_id, deadline)?.await
+                router.transactions().txn(txn, request_id, deadline)?.await
             }))
         };
         Ok(proposed.map_ok(|outcome| (context, outcome)))

@@ -154,7 +154,7 @@ impl Api {
 
         let request_id = call.request_id(request_id)?;
         let router = self.router_for(&mut txn, call)?.attributed(attribution?);
-        let outcome = router.txn(txn, request_id, call.deadline)?;
+        let outcome = router.transactions().txn(txn, request_id, call.deadline)?;
 
         let page_bytes = self.limits().page_bytes;
         Ok(Box::pin(async move {

@@ -295,7 +295,8 @@ impl Api {
         let permit = self.watch_permit(memory, bytes)?;
 
         let (router, deadline) = (router.charging(memory.account()), Instant::now() + BEGIN_WITHIN);
-        let watcher = router.watch(Arc::clone(&filter), format.keys_only, start, deadline).await?;
+        let watcher =
+            router.watches().watch(Arc::clone(&filter), format.keys_only, start, deadline).await?;
         Ok(Subscription {
             watcher: watcher.selecting(format.selection.clone()),
             stopped: Box::pin(ending.clone().cancelled_owned()),

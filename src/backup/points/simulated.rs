@@ -312,7 +312,8 @@ async fn scan(router: &Router, round: &Round) -> Result<SnapshotContents> {
     for shard in round.snapshot.views.shards() {
         let mut outcome = ExportOutcome::More(ExportRequest::Leases { start: 0 });
         while let ExportOutcome::More(request) = outcome {
-            let page = router.export(&round.snapshot.views, shard, request, deadline).await?;
+            let page =
+                router.snapshots().export(&round.snapshot.views, shard, request, deadline).await?;
             let mut cursor = Cursor::new(&page.rows);
             while let Some(ExportedRow::Lease { id, ttl, owner }) = ExportedRow::read(&mut cursor) {
                 leases.insert((id, ttl, owner.to_owned()));

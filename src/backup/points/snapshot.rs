@@ -42,7 +42,8 @@ pub(super) struct PointSnapshot {
 
 impl Reads {
     pub(super) async fn snapshot(&self) -> Result<PointSnapshot> {
-        let take = |router: Router, deadline| async move { router.snapshot(deadline).await };
+        let take =
+            |router: Router, deadline| async move { router.snapshots().snapshot(deadline).await };
         Ok(PointSnapshot { reads: self.clone(), views: self.run(0, take).await? })
     }
 
@@ -143,7 +144,7 @@ impl PointSnapshot {
     pub(super) async fn export(&self, shard: u32, request: ExportRequest) -> Result<ExportPage> {
         let snapshot = self.views.clone();
         let export = |router: Router, deadline| async move {
-            router.export(&snapshot, ShardId(shard), request, deadline).await
+            router.snapshots().export(&snapshot, ShardId(shard), request, deadline).await
         };
         self.reads.run(page_bytes(), export).await
     }
@@ -154,7 +155,7 @@ impl Drop for PointSnapshot {
         let runtime = self.reads.runtime.clone().or_else(|| Handle::try_current().ok());
         if let Some(runtime) = runtime {
             let _context = runtime.enter();
-            self.reads.router.end_snapshot(self.views.id, Duration::ZERO);
+            self.reads.router.snapshots().end_snapshot(self.views.id, Duration::ZERO);
         }
     }
 }

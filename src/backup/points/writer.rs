@@ -271,7 +271,9 @@ impl PointWriter {
             return Ok(false);
         }
 
-        let read = |router: Router, deadline| async move { router.change_log_ends(deadline).await };
+        let read = |router: Router, deadline| async move {
+            router.snapshots().change_log_ends(deadline).await
+        };
         let archived = head.shards.iter().map(|it| (ShardId(it.shard), it.summary.position.next));
         Ok(self.reads.run(0, read).await?.into_iter().eq(archived))
     }

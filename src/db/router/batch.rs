@@ -89,7 +89,7 @@ impl Router {
         let is_one_shard = || slices.is_one_shard(batch.entries.iter().map(|(key, _)| key));
         Ok(match atomicity {
             Atomicity::Required if !is_one_shard() => {
-                self.coordinate_batch(batch, deadline).boxed()
+                self.transactions().coordinate_batch(batch, deadline).boxed()
             }
             _ => self.store_parts(slices, batch, deadline)?.boxed(),
         })

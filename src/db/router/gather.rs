@@ -224,7 +224,7 @@ impl ScatterGather<'_> {
         }
         assert_eq!(self.found.left.len(), 1, "a snapshot without a barrier has one shard");
 
-        self.router.end_snapshot(id, Duration::ZERO);
+        self.router.snapshots().end_snapshot(id, Duration::ZERO);
         let renewed = super::snapshot::new_id();
         self.request = Read::take_views(renewed, false).request();
         self.found.renewed_id = Some(renewed);
@@ -263,7 +263,7 @@ impl ScatterGather<'_> {
             // Prefer the local replica, then the covering node, then any other replica.
             if untried(None)
                 && shard.read_handle(self.freshness).is_some()
-                && self.router.may_serve(&self.request, *id)
+                && self.router.snapshots().may_serve(&self.request, *id)
             {
                 add(None);
             } else if let Some(node) = self.covering_node(*id).filter(|it| untried(Some(it))) {

@@ -100,7 +100,9 @@ impl Router {
         let shards = (slices, BTreeSet::from([shard.id()]));
 
         // Boxed, so that the fast path above does not pay for this large future.
-        let found = Box::pin(self.gather_resolved(&request, &shards, freshness, deadline)).await?;
+        let found =
+            Box::pin(self.transactions().gather_resolved(&request, &shards, freshness, deadline))
+                .await?;
         Ok(found.into_iter().flatten().next().map(|(_, document)| document))
     }
 

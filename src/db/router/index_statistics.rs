@@ -65,7 +65,7 @@ impl Indexes<'_> {
             return;
         }
 
-        let mut uses = self.router.index_uses.lock();
+        let mut uses = self.uses.lock();
         for id in ids {
             let used = uses.entry(*id).or_default();
             used.reads += 1;
@@ -85,7 +85,7 @@ impl Indexes<'_> {
 
     /// Returns this node's report about the indexes `ids`, without sizes.
     pub(super) fn index_uses(self, ids: &[u64]) -> IndexReport {
-        let all = self.router.index_uses.lock();
+        let all = self.uses.lock();
         let uses = ids.iter().map(|id| all.get(id).copied().unwrap_or_default()).collect();
         IndexReport { uses, sizes: Vec::new() }
     }

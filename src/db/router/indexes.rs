@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::Router;
 use super::catalogs::{Catalog, Pacer, StepResult, shard_deadline, state_to_follow};
+use super::index_statistics::IndexUses;
 use super::typed_read::Read;
 use crate::node::Node;
 use crate::raft::Replica;
@@ -63,9 +64,14 @@ impl Catalog for IndexCatalog {
 #[derive(Clone, Copy)]
 pub struct Indexes<'a> {
     pub(super) router: &'a Router,
+    pub(super) uses: &'a IndexUses,
 }
 
-impl Indexes<'_> {
+impl<'a> Indexes<'a> {
+    pub(super) const fn new(router: &'a Router, uses: &'a IndexUses) -> Self {
+        Self { router, uses }
+    }
+
     /// Returns the progress of each index in `catalog`, by id.
     ///
     /// # Errors

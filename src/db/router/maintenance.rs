@@ -80,7 +80,7 @@ pub async fn maintain_change_logs(
         }
 
         slices = router.slices();
-        router.end_old_views();
+        router.snapshots().end_old_views();
         router.prune_caches();
         if let Some(node) = router.base_route().owner() {
             node.retired_logs.set_history_time(limits().time);
@@ -114,7 +114,7 @@ pub async fn resolve_orphaned_transactions(router: Router, stopping: Cancellatio
             } else {
                 ticks.tick().await;
             }
-            router.end_left_transactions().await;
+            router.transactions().end_left_transactions().await;
         }
     };
     stopping.run_until_cancelled(resolve).await;

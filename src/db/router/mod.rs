@@ -18,6 +18,7 @@
 mod advice;
 pub(crate) mod batch;
 pub mod catalogs;
+mod components;
 mod cover;
 pub(crate) mod delete_range;
 pub(crate) mod direct_page;
@@ -61,11 +62,7 @@ pub(crate) mod usage;
 pub mod validate_response;
 pub(crate) mod watch;
 
-use std::borrow::Cow;
 use std::future::Future;
-use std::ops::Deref;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use kvstore_core::cluster::{key_hash, slice_of};
 use kvstore_core::command::{Attribution, Change, Command, Outcome, TtlSeconds};
@@ -77,19 +74,16 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::batch::{Atomicity, Batch};
 pub use self::catalogs::Catalogs;
-use self::cover::CoverCache;
-use self::etcd::CountCache;
+pub use self::components::Router;
 pub(crate) use self::etcd::EtcdResult;
 pub use self::etcd::{Etcd, EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
 pub use self::index_statistics::IndexStatistics;
-use self::index_statistics::IndexUses;
 pub use self::indexes::{IndexProgress, Indexes};
 pub use self::key_history::KeyHistory;
 pub use self::key_history::clocks::AHEAD_MAX_MS;
 pub use self::key_history::rollback::{Restoration, RollbackOutcome, RollbackStep};
 pub use self::layouts::Layouts;
 pub use self::leases::Leases;
-use self::leases::shares::CensusCache;
 pub use self::leases::shares::LeaseLimit;
 pub use self::merge::{ReadItem, ReadPage};
 pub use self::page_tokens::{PageTokens, TokenLayout};
@@ -97,60 +91,22 @@ pub use self::query::{PageLimits, Query};
 pub use self::quotas::reads::{ListedTenant, TenantPage};
 pub use self::remote::ShardStatistics;
 pub use self::remote_server::RemoteReadServer;
-use self::request_ids::RequestIds;
 pub use self::select::ScanReport;
 pub use self::selection::{Order, Selection};
-pub use self::snapshot::Snapshot;
-use self::snapshot::Snapshots;
 pub use self::snapshot::etcd::{EtcdExport, EtcdExportItem};
+pub use self::snapshot::{Snapshot, Snapshots};
 pub use self::statistics::{ClusterCounts, Statistics};
 pub use self::totals::{Aggregation, Group, Totals, TotalsToken};
-use self::txn::Transactions;
+pub use self::txn::Transactions;
 pub use self::usage::UsageReports;
-use self::watch::Hub;
 pub use self::watch::{
     BatchKey, ChangeBatch, EventBatch, Filter, Start, WatchId, WatchMessage, WatchOptions,
-    WatchSet, WatchSetUpdate, WatchUpdate, Watcher, is_transient,
+    WatchSet, WatchSetUpdate, WatchUpdate, Watcher, Watches, is_transient,
 };
-use crate::budget::Account;
-use crate::raft::state::count::ScanPacer;
 use crate::raft::write_order::Turn;
 pub use crate::shard::Freshness;
 use crate::shard::Shard;
 use crate::state_machine::Fingerprint;
-
-/// Routes operations to shards, each of which owns a slice of the key hash space. Cheap to clone.
-///
-/// The router's own methods are the reads, writes, transactions, snapshots and watches, which call
-/// each other. Each feature that builds on them has its own type, such as [`Leases`].
-#[derive(Clone)]
-pub struct Router {
-    layouts: Arc<Layouts>,
-    request_ids: Arc<RequestIds>,
-    txns: Arc<Transactions>,
-    snapshots: Arc<Snapshots>,
-    hub: Arc<Hub>,
-    cover: Arc<CoverCache>,
-    scan_pacer: Arc<ScanPacer>,
-    etcd_counts: Arc<CountCache>,
-    index_uses: Arc<IndexUses>,
-    lease_censuses: Arc<CensusCache>,
-    /// A history time that this node has reported to all shards; see `key_history/clocks.rs`.
-    history_closed_at: Arc<AtomicU64>,
-    /// The client's memory budget account, for background work; see [`Self::charging`].
-    account: Option<Arc<Account>>,
-    /// The author of this router's writes; see [`Self::attributed`].
-    attribution: Option<Attribution>,
-}
-
-impl Deref for Router {
-    type Target = Layouts;
-
-    #[inline]
-    fn deref(&self) -> &Layouts {
-        &self.layouts
-    }
-}
 
 /// Returns the shard that owns `key` when the hash space is divided into `shards` equal slices.
 /// In a cluster with key groups, pass the group of the key.
@@ -174,86 +130,6 @@ pub struct Put {
 }
 
 impl Router {
-    /// Creates a router over `shards`, one per slice, in id order.
-    ///
-    /// # Panics
-    ///
-    /// If `shards` is empty or not in id order.
-    pub fn new(shards: Vec<Shard>) -> Self {
-        let slices = u32::try_from(shards.len()).expect("the configuration allows few shards");
-        Self::with_slices(shards, slices)
-    }
-
-    /// Creates a router over `shards`, which must be in id order. `slices` is the number of regular
-    /// shards, each of which owns one slice of the hash space. An optional extra shard at the end
-    /// owns all keys until it is split. The router finds later layouts through these shards' routes.
-    ///
-    /// # Panics
-    ///
-    /// As [`Self::new`].
-    pub fn with_slices(shards: Vec<Shard>, slices: u32) -> Self {
-        assert!(slices > 0, "a node has at least one shard");
-        assert!(
-            (0..=1).contains(&(shards.len() - slices as usize)),
-            "at most one shard is unsplit"
-        );
-        for (position, shard) in shards.iter().enumerate() {
-            assert_eq!(shard.id().0 as usize, position, "shards are given in order of id");
-        }
-
-        Self {
-            layouts: Arc::new(Layouts::new(shards, slices)),
-            request_ids: Arc::default(),
-            txns: Arc::default(),
-            snapshots: Arc::default(),
-            hub: Arc::default(),
-            cover: Arc::default(),
-            scan_pacer: Arc::default(),
-            etcd_counts: Arc::default(),
-            index_uses: Arc::default(),
-            history_closed_at: Arc::default(),
-            lease_censuses: Arc::default(),
-            account: None,
-            attribution: None,
-        }
-    }
-
-    pub const fn catalogs(&self) -> Catalogs<'_> {
-        Catalogs { router: self }
-    }
-
-    pub const fn etcd(&self) -> Etcd<'_> {
-        Etcd { router: self }
-    }
-
-    pub const fn indexes(&self) -> Indexes<'_> {
-        Indexes { router: self }
-    }
-
-    pub const fn key_history(&self) -> KeyHistory<'_> {
-        KeyHistory { router: self }
-    }
-
-    pub const fn leases(&self) -> Leases<'_> {
-        Leases { router: self }
-    }
-
-    pub const fn statistics(&self) -> Statistics<'_> {
-        Statistics { router: self }
-    }
-
-    pub const fn usage(&self) -> UsageReports<'_> {
-        UsageReports { router: self }
-    }
-
-    /// Removes the cache entries of retired shards.
-    fn prune_caches(&self) {
-        let slices = self.slices();
-        self.txns.retain(slices);
-        self.hub.retain(slices);
-        self.lease_censuses.retain(slices);
-    }
-
     /// Stores one value. Returns its version.
     ///
     /// # Errors
@@ -409,27 +285,6 @@ impl Router {
 
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         shard.route().propose_in_turn(Command { change, request_id, attribution }, None, turn)
-    }
-
-    /// Returns a router that counts the memory of transaction coordinators and of watchers' reads
-    /// against the client's `account`, because those tasks outlive the call that starts them.
-    pub fn charging(&self, account: Option<&Arc<Account>>) -> Self {
-        Self { account: account.cloned(), ..self.clone() }
-    }
-
-    /// Returns a router that attaches `attribution` to all commands of its writes.
-    /// [`Self::propose_put`] and [`Self::propose_delete`] take theirs as an argument, which saves the
-    /// clone of the router.
-    pub fn attributed(&self, attribution: Option<Attribution>) -> Cow<'_, Router> {
-        if attribution == self.attribution {
-            return Cow::Borrowed(self);
-        }
-        Cow::Owned(Self { attribution, ..self.clone() })
-    }
-
-    /// Limits the memory in which this node caches recent changes for its watchers.
-    pub fn limit_watch_cache(&self, scale: impl FnOnce(usize) -> usize) {
-        self.hub.limit_cache(scale);
     }
 }
 

@@ -49,7 +49,8 @@ impl Router {
     ) -> Result<ReadPage> {
         let read = Read::page(query.clone(), limits);
         loop {
-            if let Some(pages) = self.gather_at_one_time(&read, &shard, freshness, deadline).await?
+            if let Some(pages) =
+                self.transactions().gather_at_one_time(&read, &shard, freshness, deadline).await?
             {
                 return Ok(merge::join(
                     pages,
@@ -59,7 +60,8 @@ impl Router {
             }
 
             let take_by = deadline.min(Instant::now() + SNAPSHOT_WITHIN);
-            let page = self.page_of_new_snapshot(query.clone(), limits, take_by, deadline);
+            let page =
+                self.snapshots().page_of_new_snapshot(query.clone(), limits, take_by, deadline);
             let error = match Box::pin(page).await {
                 Ok(page) => return Ok(page),
                 Err(error) if error.reason() == Reason::SnapshotGone => {
@@ -105,7 +107,7 @@ impl Router {
     /// transaction changes nothing.
     async fn read_only_txn(&self, txn: &Txn, deadline: Instant) -> Result<TxnOutcome> {
         loop {
-            match self.coordinate_txn(txn.clone(), deadline).await {
+            match self.transactions().coordinate_txn(txn.clone(), deadline).await {
                 Err(error) if error.kind() == Kind::Unknown => {
                     if Instant::now() + RETRY_PAUSE >= deadline {
                         return Err(Error::new(Reason::DeadlineExceeded, error.message()));

@@ -58,9 +58,12 @@ impl Router {
         let positions = positions.into_iter().collect();
         let request = Read::documents(KeyBatch { keys, positions, bytes_max });
         let result = if is_point_in_time {
-            self.gather_at_one_time(&request, &shards, freshness, deadline).await
+            self.transactions().gather_at_one_time(&request, &shards, freshness, deadline).await
         } else {
-            self.gather_resolved(&request, &shards, freshness, deadline).await.map(Some)
+            self.transactions()
+                .gather_resolved(&request, &shards, freshness, deadline)
+                .await
+                .map(Some)
         };
         *unread = request.into_keys();
         let keys = unread;
@@ -92,7 +95,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<ReadPage> {
         if let Some(id) = query.snapshot() {
-            return Box::pin(self.page_of_snapshot(id, query, limits, deadline)).await;
+            return Box::pin(self.snapshots().page_of_snapshot(id, query, limits, deadline)).await;
         }
 
         loop {
@@ -140,7 +143,8 @@ impl Router {
         let direction = query.direction();
         let joined = merge::join_limits(&query, limits);
         let request = Read::page(query, limits);
-        let pages = self.gather_resolved(&request, &shards, freshness, deadline).await?;
+        let pages =
+            self.transactions().gather_resolved(&request, &shards, freshness, deadline).await?;
         Ok(merge::join(pages, direction, joined))
     }
 
@@ -321,7 +325,7 @@ impl Router {
                 told.collect::<Result<_>>().map(ReadResult::Decisions)
             }
             ReadRequest::Snapshot { id, .. } => {
-                self.take_local_views(*id, handles).map(ReadResult::Taken)
+                self.snapshots().take_local_views(*id, handles).map(ReadResult::Taken)
             }
         };
 
@@ -478,14 +482,14 @@ impl Router {
         if let ReadRequest::Snapshot { id, step } = &**request
             && *step != (Step::Take { held: false })
         {
-            return Box::pin(self.snapshot_step(*id, step, shards, deadline)).await;
+            return Box::pin(self.snapshots().snapshot_step(*id, step, shards, deadline)).await;
         }
 
         let mut handles = Vec::with_capacity(shards.len());
         let mut missing = Vec::new();
         for id in shards {
             let handle = self.shard_of_id(*id).ok().and_then(|shard| shard.read_handle(freshness));
-            match handle.filter(|_| self.may_serve(request, *id)) {
+            match handle.filter(|_| self.snapshots().may_serve(request, *id)) {
                 Some(handle) => handles.push((*id, handle)),
                 None => missing.push(self.missing(*id)),
             }

@@ -4,10 +4,10 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use tokio::time::{Instant, timeout_at};
 
-use super::Router;
+use super::Layouts;
 use crate::state_machine::Changes;
 
-impl Router {
+impl Layouts {
     /// Reads about `bytes_max` bytes, up to 1 MiB, from the change log of a retired source. The
     /// result starts at the change `from`, and is empty only at the final position. Returns `None`
     /// if that change is permanently gone or never existed.

@@ -3,10 +3,10 @@
 use kvstore_core::cluster::placement_hash;
 use kvstore_core::types::Key;
 
-use super::{Atomicity, Batch, Query, Router};
+use super::{Atomicity, Batch, Layouts, Query};
 use crate::node::request_mix::{RequestKind, RequestSampler};
 
-impl Router {
+impl Layouts {
     #[inline]
     pub(super) fn sample_read<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) {
         if RequestSampler::is_due() {

@@ -63,7 +63,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 const END_WITHIN: Duration = Duration::from_secs(1);
 
 /// This node's state for the snapshots that are being taken.
-pub(super) struct Snapshots {
+pub(super) struct SnapshotState {
     slots: Semaphore,
     /// True if the last attempt to take a snapshot failed because a shard was unavailable.
     has_failed: AtomicBool,
@@ -72,7 +72,7 @@ pub(super) struct Snapshots {
     pinned_bytes_max: AtomicU64,
 }
 
-impl Default for Snapshots {
+impl Default for SnapshotState {
     fn default() -> Self {
         Self {
             slots: Semaphore::new(CONCURRENT_MAX),
@@ -122,7 +122,7 @@ impl Drop for SnapshotGuard<'_> {
     fn drop(&mut self) {
         // If there is no runtime, the node has stopped and cannot send the release.
         if let Some(id) = self.id.filter(|_| Handle::try_current().is_ok()) {
-            self.router.end_snapshot(id, Duration::ZERO);
+            self.router.snapshots().end_snapshot(id, Duration::ZERO);
         }
     }
 }
@@ -134,19 +134,30 @@ struct BarrierTurn<'a> {
     paused_since: Instant,
 }
 
-impl Router {
+/// Takes, reads and ends the snapshots of all shards.
+#[derive(Clone, Copy)]
+pub struct Snapshots<'a> {
+    router: &'a Router,
+    state: &'a SnapshotState,
+}
+
+impl<'a> Snapshots<'a> {
+    pub(super) const fn new(router: &'a Router, state: &'a SnapshotState) -> Self {
+        Self { router, state }
+    }
+
     /// Takes a snapshot as of now.
     ///
     /// # Errors
     ///
-    /// As [`Self::read_key`]. OVERLOADED if a shard has too many open snapshots, or if the deadline
+    /// As [`Router::read_key`]. OVERLOADED if a shard has too many open snapshots, or if the deadline
     /// passes while this snapshot waits for the rate limit on write pauses.
-    pub async fn snapshot(&self, deadline: Instant) -> Result<Snapshot> {
+    pub async fn snapshot(self, deadline: Instant) -> Result<Snapshot> {
         let mut backoff = FIRST_BACKOFF;
         loop {
             let id = new_id();
-            let slices = self.slices();
-            let mut unclaimed = SnapshotGuard { router: self, id: Some(id) };
+            let slices = self.router.slices();
+            let mut unclaimed = SnapshotGuard { router: self.router, id: Some(id) };
             let mut budget_wait = None;
             let taken = if slices.count == 1 {
                 let shard = slices.first_shard();
@@ -163,14 +174,14 @@ impl Router {
             };
 
             let is_unavailable = taken.as_ref().is_err_and(|it| it.kind() == Kind::Unavailable);
-            self.snapshots.has_failed.store(is_unavailable, Ordering::Relaxed);
+            self.state.has_failed.store(is_unavailable, Ordering::Relaxed);
 
             let error = match taken {
                 Ok(taken) if taken.len() == slices.count as usize => {
                     let has_logs = taken.values().all(|view| view.next_change > 0);
                     let ends = taken.into_iter().map(|(shard, view)| (shard, view.next_change));
                     let ends = if has_logs { ends.collect() } else { Vec::new() };
-                    match self.end_positions(slices, ends, deadline).await {
+                    match self.router.watches().end_positions(slices, ends, deadline).await {
                         Ok(positions) => {
                             let id = unclaimed.id.take().expect("the snapshot is unclaimed");
                             let positions = slices.shards().zip(positions).collect();
@@ -184,7 +195,7 @@ impl Router {
             };
 
             drop(unclaimed);
-            if self.is_outdated(slices) {
+            if self.router.is_outdated(slices) {
                 continue;
             }
 
@@ -199,20 +210,20 @@ impl Router {
 
     /// Reads one page from a snapshot that is taken before `take_by`, and released afterwards.
     pub(super) async fn page_of_new_snapshot(
-        &self,
+        self,
         query: Query,
         limits: PageLimits,
         take_by: Instant,
         deadline: Instant,
     ) -> Result<ReadPage> {
         let id = self.snapshot(take_by).await?.id;
-        let _release = SnapshotGuard { router: self, id: Some(id) };
+        let _release = SnapshotGuard { router: self.router, id: Some(id) };
         self.page_of_snapshot(id, query, limits, deadline).await
     }
 
     /// Asks all nodes, in the background, to release a snapshot once it has been idle for `after`.
-    pub fn end_snapshot(&self, id: Uuid, after: Duration) {
-        let router = self.clone();
+    pub fn end_snapshot(self, id: Uuid, after: Duration) {
+        let router = self.router.clone();
         spawn(async move {
             let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
             let step = Step::End { after_ms };
@@ -230,26 +241,28 @@ impl Router {
             let route = router.base_route();
             let asked =
                 others.iter().filter_map(|node| route.ask(node, question.clone(), left).ok());
-            let here = router.snapshot_step(id, &step, &read.shards, Instant::now() + left);
+            let here =
+                router.snapshots().snapshot_step(id, &step, &read.shards, Instant::now() + left);
             let _ = futures::future::join(here, join_all(asked)).await;
         });
     }
 
     /// Releases this node's snapshot views that have expired or exceed the memory limit.
-    pub fn end_old_views(&self) {
-        self.shards().iter().for_each(Shard::end_old_views);
+    pub fn end_old_views(self) {
+        self.router.shards().iter().for_each(Shard::end_old_views);
         self.enforce_memory_limit();
     }
 
     /// Releases the oldest views until the rest are within the memory limit. Rejecting new views
     /// instead would let one slow reader block all snapshots for minutes.
-    fn enforce_memory_limit(&self) {
-        let bytes_max = self.snapshots.pinned_bytes_max.load(Ordering::Relaxed);
+    fn enforce_memory_limit(self) {
+        let bytes_max = self.state.pinned_bytes_max.load(Ordering::Relaxed);
         if bytes_max == 0 {
             return;
         }
         loop {
-            let pinned = self.shards().iter().filter_map(|it| Some((it, it.pinned_memory()?)));
+            let pinned =
+                self.router.shards().iter().filter_map(|it| Some((it, it.pinned_memory()?)));
             let pinned: Vec<_> = pinned.collect();
             let bytes: u64 = pinned.iter().map(|(_, pinned)| pinned.bytes).sum();
             match pinned.iter().min_by_key(|(_, pinned)| pinned.oldest) {
@@ -262,38 +275,42 @@ impl Router {
     /// Sends `read` to the existing snapshot views of one shard, or of all shards if none is given.
     /// The read needs no quorum, because a view stays on the node that took it.
     async fn read_views<T>(
-        &self,
+        self,
         read: &Read<T>,
         slices: ShardMap,
         only: Option<ShardId>,
         deadline: Instant,
     ) -> Result<Vec<T>> {
         let shards = only.map_or_else(|| slices.shards().collect(), |only| [only].into());
-        self.gather(read, (slices, shards), Freshness::Stale, deadline).await?.into_complete()
+        self.router
+            .gather(read, (slices, shards), Freshness::Stale, deadline)
+            .await?
+            .into_complete()
     }
 
     /// Pauses the writes of all shards for the snapshot `id`.
     async fn pause_all(
-        &self,
+        self,
         id: Uuid,
         slices: ShardMap,
         deadline: Instant,
-    ) -> Result<BarrierTurn<'_>> {
+    ) -> Result<BarrierTurn<'a>> {
         let busy = || {
             Error::overloaded("the deadline passed while waiting for other snapshots", BACKOFF_MAX)
         };
-        let gate = self.shards_of(slices)[0].route();
-        let slot = timeout_at(deadline, self.snapshots.slots.acquire()).await;
+        let gate = self.router.shards_of(slices)[0].route();
+        let slot = timeout_at(deadline, self.state.slots.acquire()).await;
         let slot = slot.map_err(|_| busy())?.expect("the semaphore is never closed");
 
         let fresh = Freshness::Linearizable;
         let mut shards = slices.shards().collect::<BTreeSet<_>>();
-        if self.snapshots.has_failed.load(Ordering::Relaxed) {
+        if self.state.has_failed.load(Ordering::Relaxed) {
             // The previous snapshot attempt failed, so first check that every shard has a quorum.
             // Otherwise this attempt would pause writes to the healthy shards until it times out.
             // This read returns no data.
             let probe = Read::decisions(Vec::new());
-            self.gather(&probe, (slices, shards.clone()), fresh, deadline)
+            self.router
+                .gather(&probe, (slices, shards.clone()), fresh, deadline)
                 .await?
                 .into_complete()?;
         }
@@ -303,32 +320,33 @@ impl Router {
         // because the write barrier may have expired.
         let pause = Read::pause_writes(id);
         let until = Instant::now() + gate.ask_timeout()?;
-        self.gather(&pause, (slices, [slices.first_shard()].into()), fresh, until.min(deadline))
+        self.router
+            .gather(&pause, (slices, [slices.first_shard()].into()), fresh, until.min(deadline))
             .await?
             .into_complete()?;
         let turn = BarrierTurn { _slot: slot, paused_since: Instant::now() };
 
         shards.remove(&slices.first_shard());
         let until = deadline.min(turn.paused_since + PAUSE_MAX);
-        self.gather(&pause, (slices, shards), fresh, until).await?.into_complete()?;
+        self.router.gather(&pause, (slices, shards), fresh, until).await?.into_complete()?;
         Ok(turn)
     }
 
     /// Takes a point-in-time view of every shard while all writes are paused. Each shard resumes
     /// writes once its view is taken.
     async fn take_paused(
-        &self,
+        self,
         id: Uuid,
         slices: ShardMap,
         turn: BarrierTurn<'_>,
         deadline: Instant,
     ) -> Result<BTreeMap<ShardId, ViewInfo>> {
         // The leaders resume writes first, and then need a round trip to confirm their leadership.
-        let allowance = self.base_route().round_trip_allowance();
+        let allowance = self.router.base_route().round_trip_allowance();
         let until = deadline.min(turn.paused_since + PAUSE_MAX + allowance);
         let read = Read::take_views(id, true);
         let all = (slices, slices.shards().collect());
-        let views = self.gather(&read, all, Freshness::Linearizable, until).await?;
+        let views = self.router.gather(&read, all, Freshness::Linearizable, until).await?;
         drop(turn);
 
         let taken = views.into_complete()?.into_iter().flatten().collect();
@@ -339,7 +357,7 @@ impl Router {
     /// Adds the pending writes of committed cross-shard transactions to the snapshot. A transaction
     /// counts as committed if the snapshot of its primary shard contains the commit decision.
     async fn finish_views(
-        &self,
+        self,
         id: Uuid,
         slices: ShardMap,
         taken: &BTreeMap<ShardId, ViewInfo>,
@@ -376,7 +394,7 @@ impl Router {
     /// Runs a snapshot step on the local replicas. `read_local` takes the views without a write
     /// barrier instead, because any replica can take those after a read barrier.
     pub(super) async fn snapshot_step(
-        &self,
+        self,
         id: Uuid,
         step: &Step,
         shards: &[ShardId],
@@ -389,7 +407,7 @@ impl Router {
             return self.take_paused_views(id, shards, deadline).await;
         }
         if let Step::End { after_ms } = step {
-            for shard in shards.iter().filter_map(|shard| self.shard_of_id(*shard).ok()) {
+            for shard in shards.iter().filter_map(|shard| self.router.shard_of_id(*shard).ok()) {
                 shard.route().barrier().release(id);
                 shard.end_view(id, Duration::from_millis(*after_ms));
             }
@@ -399,22 +417,23 @@ impl Router {
         let mut views = Vec::new();
         let mut answer = ReadResponse::empty();
         for shard in shards {
-            match self.shard_of_id(*shard).ok().and_then(|shard| shard.view(id)) {
+            match self.router.shard_of_id(*shard).ok().and_then(|shard| shard.view(id)) {
                 Some(view) => views.push((*shard, view)),
-                None => answer.missing.push(self.missing(*shard)),
+                None => answer.missing.push(self.router.missing(*shard)),
             }
         }
 
         match step {
             Step::Decisions(ids) => {
-                let router = self.clone();
+                let router = self.router.clone();
                 let ids = ids.clone();
-                let decisions = short_read(move || router.decisions_in(&views, &ids)).await?;
+                let decisions =
+                    short_read(move || router.snapshots().decisions_in(&views, &ids)).await?;
                 answer.result = ReadResult::Decisions(decisions);
             }
             Step::Decide(committed) => {
                 for (shard, view) in views {
-                    let shard = self.shard_of_id(shard)?.clone();
+                    let shard = self.router.shard_of_id(shard)?.clone();
                     let committed = committed.clone();
                     short_read(move || decide(&shard, &view, &committed)).await?;
                 }
@@ -430,10 +449,10 @@ impl Router {
 
                 let readers = views
                     .into_iter()
-                    .map(|(shard, view)| Ok(self.shard_of_id(shard)?.reader_of(view)));
+                    .map(|(shard, view)| Ok(self.router.shard_of_id(shard)?.reader_of(view)));
                 let readers = readers.collect::<Result<Vec<_>>>()?;
                 let page = local_page(readers, query, *limits).await?;
-                answer.result = self.page_result(page, query);
+                answer.result = self.router.page_result(page, query);
             }
             Step::Export(request) => answer.result = export::read_local(views, request).await?,
             Step::Hold | Step::Take { .. } | Step::End { .. } => {}
@@ -443,16 +462,12 @@ impl Router {
     }
 
     /// Returns which of the transactions `ids` are committed in each of `views`.
-    fn decisions_in(
-        &self,
-        views: &[(ShardId, Arc<View>)],
-        ids: &[TxnId],
-    ) -> Result<Vec<Decisions>> {
+    fn decisions_in(self, views: &[(ShardId, Arc<View>)], ids: &[TxnId]) -> Result<Vec<Decisions>> {
         let decisions = views.iter().map(|(shard, view)| {
             let mut committed = Vec::new();
             for id in ids {
                 let decision = if injected_bugs::is(Bug::PresentDecisions) {
-                    decision_of(&*self.shard_of_id(*shard)?.engine()?, *id)?
+                    decision_of(&*self.router.shard_of_id(*shard)?.engine()?, *id)?
                 } else {
                     decision_of(view.reader(), *id)?
                 };
@@ -468,7 +483,7 @@ impl Router {
 
     /// Takes a point-in-time view of each local replica in `handles`.
     pub(super) fn take_local_views(
-        &self,
+        self,
         id: Uuid,
         handles: &[(ShardId, ReadHandle)],
     ) -> Result<Vec<(ShardId, ViewInfo)>> {
@@ -483,46 +498,47 @@ impl Router {
     ///
     /// As [`Router::read_keys`].
     pub async fn read_keys_atomically(
-        &self,
+        self,
         mut keys: Vec<Key>,
         bytes_max: usize,
         deadline: Instant,
     ) -> Result<Vec<ReadItem>> {
         // Across shards, this read is a transaction.
-        self.sample_write(&keys);
+        self.router.sample_write(&keys);
         let fresh = Freshness::Linearizable;
 
         // Keys in a single shard are always read at one point in time. Loop, because a concurrent
         // switch can spread the keys over several shards.
-        let mut slices = self.slices();
+        let mut slices = self.router.slices();
         while slices.is_one_shard(&keys) {
-            let found = self.batch_get_by(slices, &mut keys, bytes_max, fresh, deadline).await;
-            if !self.raced_with_switch(slices, &found) {
+            let found =
+                self.router.batch_get_by(slices, &mut keys, bytes_max, fresh, deadline).await;
+            if !self.router.raced_with_switch(slices, &found) {
                 return found;
             }
             if injected_bugs::is(Bug::TornSnapshotAtSplit) {
-                return self.read_keys(keys, bytes_max, fresh, deadline).await;
+                return self.router.read_keys(keys, bytes_max, fresh, deadline).await;
             }
-            slices = self.slices();
+            slices = self.router.slices();
         }
 
-        self.read_keys_in_txn(keys, bytes_max, deadline).await
+        self.router.read_keys_in_txn(keys, bytes_max, deadline).await
     }
 
     /// Limits the bytes of flushed memtables that this node's snapshots keep in memory.
-    pub fn limit_snapshot_memory(&self, bytes_max: usize) {
-        self.snapshots.pinned_bytes_max.store(bytes_max as u64, Ordering::Relaxed);
+    pub fn limit_snapshot_memory(self, bytes_max: usize) {
+        self.state.pinned_bytes_max.store(bytes_max as u64, Ordering::Relaxed);
     }
 
     /// Returns one page of `query`, as `read_page` does, in the snapshot `id`.
     pub async fn page_of_snapshot(
-        &self,
+        self,
         id: Uuid,
         query: Query,
         limits: PageLimits,
         deadline: Instant,
     ) -> Result<ReadPage> {
-        let slices = self.slices();
+        let slices = self.router.slices();
         let direction = query.direction();
         let limits = PageLimits { bytes: limits.bytes.min(PAGE_BYTES_MAX), ..limits };
         let only = slices.shard_of_group(query.range());
@@ -530,7 +546,7 @@ impl Router {
 
         let read = Read::snapshot_page(id, query, limits);
         let pages = self.read_views(&read, slices, only, deadline).await;
-        if self.is_outdated(slices) {
+        if self.router.is_outdated(slices) {
             return Err(snapshot_gone_error());
         }
         Ok(merge::join(pages?, direction, joined))

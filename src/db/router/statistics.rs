@@ -5,6 +5,7 @@
 //! estimates instead of failing, because operators need statistics during an outage too.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,6 +17,7 @@ use super::Router;
 use super::remote::{CountedShard, ShardStatistics};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
+use crate::raft::state::count::ScanPacer;
 use crate::shard::{Freshness, ReadHandle};
 
 /// Timeout for collecting shard statistics from nearby nodes.
@@ -35,9 +37,14 @@ pub struct ClusterCounts {
 #[derive(Clone, Copy)]
 pub struct Statistics<'a> {
     pub(super) router: &'a Router,
+    scan_pacer: &'a Arc<ScanPacer>,
 }
 
-impl Statistics<'_> {
+impl<'a> Statistics<'a> {
+    pub(super) const fn new(router: &'a Router, scan_pacer: &'a Arc<ScanPacer>) -> Self {
+        Self { router, scan_pacer }
+    }
+
     /// Returns each shard's statistics, in order, from a local or remote replica. Shards that no
     /// node serves within the timeout are omitted. Shards are numbered by their position in
     /// [`Self::shards`]. Key and byte counts are estimates, because this method starts no scan.
@@ -97,7 +104,7 @@ impl Statistics<'_> {
             let Ok(shard) = self.router.shard_of_id(*id) else { return false };
             let barrier = timeout_at(until, shard.prepare(handle, Freshness::Linearizable)).await;
             // After a timeout the scan continues, and a later request gets its result.
-            let _ = timeout_at(until, handle.count_documents(&self.router.scan_pacer)).await;
+            let _ = timeout_at(until, handle.count_documents(self.scan_pacer)).await;
             matches!(barrier, Ok(Ok(())))
         });
         join_all(refreshed).await

@@ -42,8 +42,9 @@ impl Nodes {
     /// Takes a snapshot and releases it. Returns the time needed to take the snapshot.
     async fn snapshot(&self, node: usize) -> Duration {
         let (router, begun) = (&self.routers[node], Instant::now());
-        let snapshot = Box::pin(router.snapshot(begun + PATIENCE)).await.expect("a snapshot");
-        router.end_snapshot(snapshot.id, Duration::ZERO);
+        let snapshot =
+            Box::pin(router.snapshots().snapshot(begun + PATIENCE)).await.expect("a snapshot");
+        router.snapshots().end_snapshot(snapshot.id, Duration::ZERO);
         begun.elapsed()
     }
 
@@ -220,7 +221,8 @@ fn unreachable_leader_costs_one_timeout_and_snapshots_resume_promptly() {
         let leaders = (0..3).filter_map(|shard| nodes.cluster.leader(GroupId(shard)));
         let other = leaders.max().filter(|leader| *leader != 0).expect("shards are spread");
         nodes.cluster.network.isolate(other);
-        let failing = Box::pin(nodes.routers[0].snapshot(Instant::now() + 8 * PAUSE_MAX));
+        let failing =
+            Box::pin(nodes.routers[0].snapshots().snapshot(Instant::now() + 8 * PAUSE_MAX));
         let puts = async {
             sleep(PAUSE_MAX + PUT_MAX).await;
             for _ in 0..30 {
@@ -291,7 +293,8 @@ fn deposed_leaders_take_no_snapshot_and_no_backup() {
             }
 
             nodes.cluster.network.isolate(0);
-            let snapshot = Box::pin(nodes.routers[0].snapshot(Instant::now() + PAUSE_MAX));
+            let snapshot =
+                Box::pin(nodes.routers[0].snapshots().snapshot(Instant::now() + PAUSE_MAX));
             assert_eq!(snapshot.await.is_ok(), expected);
             let cut = timeout(6 * PAUSE_MAX, Box::pin(nodes.agents[0].cut())).await;
             assert_eq!(cut.is_ok_and(|cut| cut.is_ok()), expected);

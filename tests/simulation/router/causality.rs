@@ -72,8 +72,10 @@ impl Fixture {
 
             let part = Txn::of_batch(entry(twin), None);
             let prepare = Prepare { id, age: u64::MAX, home: PRIMARY, not_after, part };
-            let prepared =
-                router.take_txn_step(self.shard, TxnStep::Prepare(prepare), within(PATIENCE)).await;
+            let prepared = router
+                .transactions()
+                .take_txn_step(self.shard, TxnStep::Prepare(prepare), within(PATIENCE))
+                .await;
             if let Some(finish) = unfinished.take() {
                 step(&router, self.shard, finish).await;
             }
@@ -111,11 +113,11 @@ impl Fixture {
         let query = match path {
             ReadPath::Batch => return router.read_keys(keys, 1_000, fresh, deadline).await,
             ReadPath::SnapshotBatch => {
-                return router.read_keys_atomically(keys, 1_000, deadline).await;
+                return router.snapshots().read_keys_atomically(keys, 1_000, deadline).await;
             }
             ReadPath::Range => query,
             ReadPath::SnapshotRange => {
-                let snapshot = router.snapshot_for(&query, deadline).await?;
+                let snapshot = router.snapshots().snapshot_for(&query, deadline).await?;
                 query.within(snapshot.id)
             }
         };

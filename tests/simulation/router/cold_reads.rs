@@ -33,7 +33,7 @@ async fn cached_reads_and_writes_overtake_reads_that_wait_for_the_disk() {
     }
     router.flush().expect("flushes");
     assert_eq!(bench.text("a").await.as_ref(), Some(&document));
-    let snapshot = router.snapshot(deadline()).await.expect("taken");
+    let snapshot = router.snapshots().snapshot(deadline()).await.expect("taken");
     bench.put("hot", "1").await;
     let reads = || router.shards()[0].status().expect("it is here").reads;
     let reads_before = reads();

@@ -31,7 +31,7 @@ async fn store_documents(bench: &Bench) {
     let lease = LeaseRef::new(id.expect("granted"), LeaseUser::Any);
     let update = Box::new(Update::PutLeased { value: json("1"), lease });
     let txn = always(vec![Operation::Update { key: key("leased"), if_version: None, update }]);
-    bench.router.txn(txn, None, deadline()).expect("queued").await.expect("stored");
+    bench.router.transactions().txn(txn, None, deadline()).expect("queued").await.expect("stored");
 }
 
 async fn compare_paths(router: &Router, mut query: Query, limits: PageLimits) {

@@ -93,7 +93,7 @@ impl<T: Default + Send + Sync + 'static> Play<T> {
             tokio::spawn(async move {
                 while node.upgrade().is_some() {
                     sleep(Duration::from_millis(250)).await;
-                    left.end_left_transactions().await;
+                    left.transactions().end_left_transactions().await;
                 }
             });
             if let Some(play) = of_play.upgrade() {

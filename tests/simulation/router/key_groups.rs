@@ -72,7 +72,11 @@ impl Fixture {
     }
 
     async fn snapshot(&self) -> Snapshot {
-        self.router.snapshot_for(&self.query(), within(PATIENCE)).await.expect("a snapshot")
+        self.router
+            .snapshots()
+            .snapshot_for(&self.query(), within(PATIENCE))
+            .await
+            .expect("a snapshot")
     }
 
     async fn values_in(&self, snapshot: &Snapshot) -> Vec<String> {
@@ -107,7 +111,11 @@ fn group_is_available_while_all_other_shards_lack_a_quorum() {
         let batch = router.put_all(entries(group, "2"), None, None, within(PATIENCE));
         batch.expect("queued").await.expect("stored");
         let snapshot = fixture.snapshot().await;
-        let txn = router.txn(Txn::of_batch(entries(group, "3"), None), None, within(PATIENCE));
+        let txn = router.transactions().txn(
+            Txn::of_batch(entries(group, "3"), None),
+            None,
+            within(PATIENCE),
+        );
         txn.expect("queued").await.expect("committed");
         assert_eq!(fixture.values_in(&snapshot).await, ["2"; KEYS]);
         assert_eq!(fixture.values(fixture.query()).await.expect("read"), ["3"; KEYS]);
@@ -119,7 +127,8 @@ fn group_is_available_while_all_other_shards_lack_a_quorum() {
             Arc::new(Filter::new(Vec::new(), &[format!("{group}/")], "", "").expect("a filter"));
         let token = snapshot.watch_token(router, &filter).expect("joined").expect("a change log");
         for (start, state, events) in [(Start::Token(&token), 0, KEYS), (Start::State, KEYS, 0)] {
-            let watcher = router.watch(Arc::clone(&filter), false, start, within(PATIENCE)).await;
+            let watcher =
+                router.watches().watch(Arc::clone(&filter), false, start, within(PATIENCE)).await;
             let first = next_message(&mut watcher.expect("started"), router, None)
                 .await
                 .expect("a message");

@@ -99,7 +99,10 @@ impl Scenario {
         let put =
             |key| Operation::Update { key, if_version: None, update: Box::new(update.clone()) };
         let txn = always(keys.iter().cloned().map(put).collect());
-        self.router(0).txn(txn, request_id.and_then(RequestId::new), within(PATIENCE))?.await
+        self.router(0)
+            .transactions()
+            .txn(txn, request_id.and_then(RequestId::new), within(PATIENCE))?
+            .await
     }
 
     async fn lease_with_keys(&self, ttl: u32) -> LeaseId {

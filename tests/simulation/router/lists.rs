@@ -63,8 +63,9 @@ impl Play {
             reads.push(read);
         }
         let (begun, limit) = (self.own.begin(appends), limit(random));
-        let done =
-            self.ask(random, async |router: Router| router.txn(txn, None, within(limit))?.await);
+        let done = self.ask(random, async |router: Router| {
+            router.transactions().txn(txn, None, within(limit))?.await
+        });
         match done.await {
             Ok(TxnOutcome::Done { succeeded: true, results, .. }) => {
                 let OperationResult::Get(found) = &results[0] else { panic!("{results:?}") };

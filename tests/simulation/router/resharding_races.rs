@@ -133,7 +133,7 @@ async fn create(router: &Router, keys: &[Key], id: Option<RequestId>) -> Result<
     let put = |key| Operation::Put { key, value: json("1"), ttl: None };
     let mut txn = always(keys.iter().cloned().map(put).collect());
     txn.conditions.push(Condition { key: keys[0].clone(), test: Predicate::Exists(false) });
-    router.txn(txn, id, within(Duration::from_mins(1)))?.await
+    router.transactions().txn(txn, id, within(Duration::from_mins(1)))?.await
 }
 
 #[track_caller]
@@ -150,14 +150,14 @@ fn reads_see_every_key_and_no_error() {
             let stale = router.read_page(range("k"), ALL, Freshness::Stale, deadline);
             let (one, atomic, page, stale, snapshot, counts) = tokio::join!(
                 router.read_key(b"k0", FRESH, deadline),
-                router.read_keys_atomically(keys("k", 8), 1 << 20, deadline),
+                router.snapshots().read_keys_atomically(keys("k", 8), 1 << 20, deadline),
                 list(&router, "k"),
                 async {
                     // The local replicas may not have applied the first write yet.
                     sleep(Duration::from_millis(200)).await;
                     stale.await
                 },
-                router.snapshot(deadline),
+                router.snapshots().snapshot(deadline),
                 router.statistics().counts(),
             );
 
@@ -166,7 +166,7 @@ fn reads_see_every_key_and_no_error() {
                 [atomic.expect("reads").len(), page.len(), stale.expect("reads").items.len()],
                 [8; 3]
             );
-            router.end_snapshot(snapshot.expect("taken").id, Duration::ZERO);
+            router.snapshots().end_snapshot(snapshot.expect("taken").id, Duration::ZERO);
             assert_eq!(counts.expect("counted").shards[0].statistics.shard, ShardId(0));
         })
         .await;
@@ -215,7 +215,7 @@ fn leases_stay_live_until_they_are_revoked() {
             let put =
                 |key| Operation::Update { key, if_version: None, update: Box::new(update.clone()) };
             let txn = always(keys(&name, 4).into_iter().map(put).collect());
-            assert_done(&router.txn(txn, None, deadline).expect("proposed").await);
+            assert_done(&router.transactions().txn(txn, None, deadline).expect("proposed").await);
 
             assert!(
                 router
@@ -359,14 +359,20 @@ fn open_snapshots_and_stalled_watches_do_not_keep_retired_engines() {
         let router = race.router(0);
         race.store(&keys("k", 8)).await;
         let filter = Arc::new(Filter::new(Vec::new(), &[], "", "").expect("a filter"));
-        let _stalled =
-            router.watch(filter, false, Start::Now, within(PATIENCE)).await.expect("starts");
-        let snapshot = router.snapshot(within(PATIENCE)).await.expect("taken");
+        let _stalled = router
+            .watches()
+            .watch(filter, false, Start::Now, within(PATIENCE))
+            .await
+            .expect("starts");
+        let snapshot = router.snapshots().snapshot(within(PATIENCE)).await.expect("taken");
         let engine = |shard: &Shard| Arc::downgrade(&shard.engine().expect("a local replica"));
         let engines: Vec<_> = router.shards().iter().map(engine).collect();
 
         race.reshard(0, 2).await;
-        let page = router.page_of_snapshot(snapshot.id, range("k"), ALL, within(PATIENCE)).await;
+        let page = router
+            .snapshots()
+            .page_of_snapshot(snapshot.id, range("k"), ALL, within(PATIENCE))
+            .await;
         assert_eq!(page.expect_err("the snapshot has ended").reason(), Reason::SnapshotGone);
         wait("the engines are freed", || engines.iter().all(|it| it.strong_count() == 0)).await;
 

@@ -95,7 +95,8 @@ fn pages_match_the_model((count, rounds): (u64, u32)) {
             let mut model: BTreeMap<_, _> = (0..500).map(entry).collect();
             model.remove("");
             nodes.store(0, model.iter().map(|(name, it)| (key(name), stored(*it))).collect()).await;
-            let snapshot = nodes.router(0).snapshot(within(PATIENCE)).await.expect("a snapshot");
+            let snapshot =
+                nodes.router(0).snapshots().snapshot(within(PATIENCE)).await.expect("a snapshot");
             for round in 0..rounds {
                 let (query, expected) = random_query(random, &model);
                 let query = if round < rounds / 4 { query.within(snapshot.id) } else { query };

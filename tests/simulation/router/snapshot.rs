@@ -16,7 +16,7 @@ const PAGE: PageLimits = PageLimits { items: 2, bytes: usize::MAX };
 
 impl Bench {
     async fn snapshot(&self) -> Snapshot {
-        self.router.snapshot(deadline()).await.expect("taken")
+        self.router.snapshots().snapshot(deadline()).await.expect("taken")
     }
 
     async fn page_in(&self, query: &Query) -> Result<ReadPage> {
@@ -65,7 +65,7 @@ async fn snapshot_pages_ignore_later_writes() {
         assert_eq!(bench.read(query.clone(), write).await, pairs(&names, "1"), "{shards} shards");
         assert_eq!(bench.text("g").await.as_deref(), Some("2"));
 
-        bench.router.end_snapshot(snapshot.id, Duration::ZERO);
+        bench.router.snapshots().end_snapshot(snapshot.id, Duration::ZERO);
         let over = async { bench.page_in(&query).await.err().map(|error| error.reason()) };
         let mut seen = over.await;
         while seen.is_none() {
@@ -144,6 +144,7 @@ async fn many_keys_are_written_and_read_atomically() {
         || [&names[3], &names[1], &names[3]].map(|name| key(name)).into_iter().chain([key("no")]);
     let found = bench
         .router
+        .snapshots()
         .read_keys_atomically(keys().collect(), 1 << 20, deadline())
         .await
         .expect("reads");
@@ -151,6 +152,7 @@ async fn many_keys_are_written_and_read_atomically() {
     assert_eq!(found, ["k03", "k01", "k03"], "in the order of the request");
     let error = bench
         .router
+        .snapshots()
         .read_keys_atomically(keys().collect(), 5, deadline())
         .await
         .expect_err("too much");

@@ -14,16 +14,17 @@ fn oldest_snapshots_end_when_flushed_memtables_exceed_the_limit() {
         let shape = Shape { founders: 1, large_memtables: true, segment_bytes: 1 << 20, ..shape() };
         let nodes = Nodes::start(shape, 0).await;
         let router = nodes.router(0);
-        router.limit_snapshot_memory(5 * VALUE_BYTES);
+        router.snapshots().limit_snapshot_memory(5 * VALUE_BYTES);
         let value = format!("\"{}\"", "v".repeat(VALUE_BYTES));
         let mut snapshots = Vec::new();
         for number in 0..8 {
             // The memtable is still empty when the snapshot pins it.
-            snapshots.push(router.snapshot(within(PATIENCE)).await.expect("a snapshot").id);
+            snapshots
+                .push(router.snapshots().snapshot(within(PATIENCE)).await.expect("a snapshot").id);
             nodes.store(0, vec![(key(&format!("k{number}")), json(&value))]).await;
             router.shards()[0].engine().expect("a replica").flush().expect("is flushed");
         }
-        router.end_old_views();
+        router.snapshots().end_old_views();
         let mut errors = Vec::new();
         for id in snapshots {
             let query = Asked { keys_only: true, ..Asked::all() }.query().within(id);

@@ -17,7 +17,8 @@ async fn keys_after_a_late_request() -> usize {
 
     let late = nodes.asked_by(client, shard)[0];
     nodes.cluster.network.set_delay(client, late, PATIENCE);
-    let snapshot = nodes.router(client).snapshot(within(PATIENCE)).await.expect("taken");
+    let snapshot =
+        nodes.router(client).snapshots().snapshot(within(PATIENCE)).await.expect("taken");
     nodes.store(late, vec![(key("after"), json("1"))]).await;
     sleep(PATIENCE).await;
 

@@ -50,8 +50,11 @@ impl Race {
 
     /// The distinct values that a snapshot read finds under the keys of `group`.
     async fn values(&self, node: usize, group: &str) -> BTreeSet<String> {
-        let items =
-            self.router(node).read_keys_atomically(keys(group), 1 << 20, within(PATIENCE)).await;
+        let items = self
+            .router(node)
+            .snapshots()
+            .read_keys_atomically(keys(group), 1 << 20, within(PATIENCE))
+            .await;
         items.expect("reads").iter().filter_map(|item| item.value.as_ref().map(text)).collect()
     }
 }
@@ -146,7 +149,8 @@ fn retried_batch_returns_its_first_result() {
         let other =
             keys("k").into_iter().map(|key| kvstore_core::command::Operation::Delete { key });
         let other = harness::always(other.collect());
-        let reused = race.router(2).txn(other, RequestId::new("first"), within(PATIENCE));
+        let reused =
+            race.router(2).transactions().txn(other, RequestId::new("first"), within(PATIENCE));
         let reused = reused.expect("proposed").await.expect_err("the id belongs to the batch");
         assert_eq!(reused.reason(), Reason::InvalidRequestId);
     });

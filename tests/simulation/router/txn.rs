@@ -43,12 +43,13 @@ impl Bench {
     }
 
     async fn transact(&self, txn: Txn) -> TxnOutcome {
-        let outcome = self.router.txn(txn, None, deadline()).expect("there is room").await;
+        let outcome =
+            self.router.transactions().txn(txn, None, deadline()).expect("there is room").await;
         outcome.expect("it is answered")
     }
 
     async fn transact_as(&self, id: &str, txn: Txn) -> Result<TxnOutcome> {
-        self.router.txn(txn, RequestId::new(id), deadline())?.await
+        self.router.transactions().txn(txn, RequestId::new(id), deadline())?.await
     }
 
     async fn text_of(&self, key: &Key) -> Option<String> {
@@ -232,7 +233,7 @@ async fn orphaned_transaction_is_resolved() {
         let router = &bench.router;
         let waiting = router.put(put(b.as_str(), "later"), deadline()).expect("there is room");
         bench.clock.advance(Duration::from_secs(1));
-        router.end_left_transactions().await;
+        router.transactions().end_left_transactions().await;
         waiting.await.expect("the lock has gone");
         assert_eq!(bench.text_of(a).await.is_some(), commits);
     }

@@ -67,8 +67,9 @@ type Play = harness::Play<Counts>;
 impl Play {
     async fn transact(&self, random: &mut StdRng, txn: Txn) -> Result<TxnOutcome> {
         let limit = limit(random);
-        let done =
-            self.ask(random, async |router: Router| router.txn(txn, None, within(limit))?.await);
+        let done = self.ask(random, async |router: Router| {
+            router.transactions().txn(txn, None, within(limit))?.await
+        });
         let done = done.await;
         self.own.done.fetch_add(done.is_ok().into(), Ordering::SeqCst);
         done
@@ -128,7 +129,8 @@ impl Play {
     /// Reads all keys of a snapshot, page by page.
     async fn read_snapshot(&self, random: &mut StdRng) {
         let limit = limit(random);
-        let taken = self.ask(random, async |router: Router| router.snapshot(within(limit)).await);
+        let taken = self
+            .ask(random, async |router: Router| router.snapshots().snapshot(within(limit)).await);
         let Ok(snapshot) = taken.await else { return };
         let all = Query::new("", "", "", Direction::Forward, false).expect("all keys");
         let mut query = all.within(snapshot.id);
@@ -160,7 +162,7 @@ impl Play {
         }
         self.own.snapshots.fetch_add(1, Ordering::SeqCst);
         let ended = self.ask(random, async |router: Router| {
-            router.end_snapshot(snapshot.id, Duration::ZERO);
+            router.snapshots().end_snapshot(snapshot.id, Duration::ZERO);
             Ok(())
         });
         // Ignore errors, because snapshots also expire on their own.
@@ -293,7 +295,7 @@ impl Play {
             loop {
                 let limit = limit(&mut random);
                 let done = self.ask(&mut random, async |router: Router| {
-                    router.txn(txn.clone(), id.clone(), within(limit))?.await
+                    router.transactions().txn(txn.clone(), id.clone(), within(limit))?.await
                 });
                 match done.await {
                     Ok(TxnOutcome::Done { results, .. }) => {

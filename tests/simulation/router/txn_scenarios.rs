@@ -106,7 +106,11 @@ impl Scenario {
     /// Makes the participant query the primary shard for the transaction's decision, and release
     /// its lock accordingly.
     async fn settle(&self) {
-        self.nodes.router(self.nodes.leader(self.other)).end_left_transactions().await;
+        self.nodes
+            .router(self.nodes.leader(self.other))
+            .transactions()
+            .end_left_transactions()
+            .await;
     }
 
     /// Runs `request` on a third node, which receives no response to its Commit until a second
@@ -209,7 +213,10 @@ fn history_includes_a_committed_transaction_that_still_holds_its_lock() {
 fn snapshot_batch_get_is_atomic_when_the_commit_response_is_lost() {
     holds_unless(Bug::RereadAfterCommit, async |scenario| {
         let read = async |router: Router| {
-            router.read_keys_atomically(scenario.keys().to_vec(), 1_000, within(PATIENCE)).await
+            router
+                .snapshots()
+                .read_keys_atomically(scenario.keys().to_vec(), 1_000, within(PATIENCE))
+                .await
         };
         let items = scenario.with_lost_commit_response(read).await.expect("it reads");
         items[0].value == items[1].value
@@ -221,7 +228,8 @@ fn transaction_never_returns_values_from_after_its_commit() {
     holds_unless(Bug::RereadAfterCommit, async |scenario| {
         let get = Operation::Get { key: scenario.at_home.clone() };
         let txn = always(vec![get, put_text(scenario.elsewhere.clone(), "3")]);
-        let run = async |router: Router| router.txn(txn, None, within(PATIENCE))?.await;
+        let run =
+            async |router: Router| router.transactions().txn(txn, None, within(PATIENCE))?.await;
         let outcome = scenario.with_lost_commit_response(run).await;
         outcome.is_err_and(|error| error.reason() == Reason::OutcomeUnknown)
     });
@@ -267,7 +275,7 @@ fn decision_is_kept_for_a_partitioned_participant() {
         let network = &scenario.nodes.cluster.network;
         sleep(Duration::from_secs(130)).await;
         network.isolate(scenario.nodes.leader(scenario.other));
-        scenario.router.end_left_transactions().await;
+        scenario.router.transactions().end_left_transactions().await;
         sleep(Duration::from_secs(10)).await;
         network.heal();
         scenario.settle().await;
@@ -310,7 +318,7 @@ fn batch_that_expired_during_downtime_is_not_readable() {
         }
 
         let router = nodes.router(0);
-        let snapshot = router.snapshot(within(PATIENCE)).await.expect("it is taken");
+        let snapshot = router.snapshots().snapshot(within(PATIENCE)).await.expect("it is taken");
         let query = Query::new("", "", elsewhere.as_str(), engine::Direction::Forward, false);
         let query = query.expect("a range").within(snapshot.id);
         let limits = PageLimits { items: 10, bytes: 1_000 };
@@ -362,7 +370,8 @@ fn selections_include_committed_write_intents() {
         scenario.put(put(scenario.elsewhere.as_str(), "0")).await;
         scenario.put(put(scenario.nodes.key_in(scenario.other, "b/z").as_str(), "0")).await;
         scenario.commit(scenario.prepare(Vec::new()).await).await;
-        let snapshot = scenario.router.snapshot(within(PATIENCE)).await.expect("it is taken");
+        let snapshot =
+            scenario.router.snapshots().snapshot(within(PATIENCE)).await.expect("it is taken");
         let is_one = FieldTest::new(Pointer::parse("").expect("a pointer"), Test::Equal, "1");
         let filter = Selection { tests: vec![is_one.expect("a test")], ..Selection::default() };
         let folders = Selection { delimiter: "/".to_owned(), ..Selection::default() };
@@ -394,7 +403,8 @@ fn snapshot_shows_a_locked_key_whose_ttl_is_over() {
             .prepare(vec![Condition { key: lease.clone(), test: Predicate::Exists(true) }])
             .await;
         sleep(Duration::from_secs(2)).await;
-        let snapshot = scenario.router.snapshot(within(PATIENCE)).await.expect("it is taken");
+        let snapshot =
+            scenario.router.snapshots().snapshot(within(PATIENCE)).await.expect("it is taken");
         let query = Query::new("", "", "lease", engine::Direction::Forward, true).expect("a range");
         let (query, limits) = (query.within(snapshot.id), PageLimits { items: 10, bytes: 1_000 });
         let page =
@@ -422,7 +432,7 @@ fn snapshot_is_causally_consistent() {
         };
         let taken = async {
             sleep(Duration::from_millis(20)).await;
-            scenario.router.snapshot(within(PATIENCE)).await.expect("taken")
+            scenario.router.snapshots().snapshot(within(PATIENCE)).await.expect("taken")
         };
         let ((), snapshot) = futures::future::join(Box::pin(writes), Box::pin(taken)).await;
         let all = Query::new("", "", "", engine::Direction::Forward, false).expect("all keys");
@@ -463,7 +473,7 @@ fn commits_with_delays(delay_ms: std::ops::RangeInclusive<u64>) {
             // A new router would treat each pass as the first one after an election.
             let router = nodes.router(node);
             loop {
-                router.end_left_transactions().await;
+                router.transactions().end_left_transactions().await;
                 sleep(Duration::from_millis(50)).await;
             }
         });
@@ -487,7 +497,10 @@ fn cancelled_snapshot_lifts_its_write_barrier() {
         nodes.cluster.network.set_weather(Weather { delay_ms: 5..=5, lost_of_1000: 0 });
         for stays_ms in [1, 6, 11, 16] {
             let router = nodes.router(0);
-            let taken = timeout(Duration::from_millis(stays_ms), router.snapshot(within(PATIENCE)));
+            let taken = timeout(
+                Duration::from_millis(stays_ms),
+                router.snapshots().snapshot(within(PATIENCE)),
+            );
             taken.await.expect_err("the caller leaves first");
             let left = Instant::now();
             nodes.one_each("k").await;

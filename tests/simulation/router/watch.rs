@@ -27,7 +27,7 @@ async fn begin(router: &Router) {
 }
 
 async fn watch(router: &Router, prefix: &str, start: Start<'_>) -> Result<Watcher> {
-    router.watch(below(prefix), false, start, deadline()).await
+    router.watches().watch(below(prefix), false, start, deadline()).await
 }
 
 async fn next(watcher: &mut Watcher, router: &Router) -> WatchMessage {
@@ -117,7 +117,7 @@ fn node_without_replica_watches_by_asking_others() {
             begin(router).await;
         }
         let until = Instant::now() + PATIENCE;
-        let watcher = routers[0].watch(below(""), false, Start::Now, until).await;
+        let watcher = routers[0].watches().watch(below(""), false, Start::Now, until).await;
         let mut watcher = watcher.expect("all shards have a change log");
         next(&mut watcher, &routers[0]).await;
         let keys = nodes.one_each("k").await;
@@ -224,7 +224,8 @@ fn watcher_on_a_partitioned_node_gets_an_error() {
         let filter = Arc::new(Filter::new(vec![key.clone()], &[], "", "").expect("it is a key"));
         for node in [nodes.leader(ShardId(0)), nodes.node_without_replica(ShardId(0))] {
             let router = &routers[node];
-            let watcher = router.watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
+            let watcher =
+                router.watches().watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
             let mut watcher = watcher.await.expect("it begins");
             next(&mut watcher, router).await;
             nodes.cluster.network.isolate(node);
@@ -254,7 +255,8 @@ fn catching_up_from_a_lagging_replica_skips_no_change() {
         let key = nodes.key_in(ShardId(0), "k");
         let filter = Arc::new(Filter::new(vec![key.clone()], &[], "", "").expect("it is a key"));
         let router = nodes.router(nodes.node_without_replica(ShardId(0)));
-        let watcher = router.watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
+        let watcher =
+            router.watches().watch(Arc::clone(&filter), false, Start::Now, within(PATIENCE));
         let token = next(&mut watcher.await.expect("it begins"), &router).await.token;
         let token = token.expect("the first message has a token");
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -274,7 +276,7 @@ fn catching_up_from_a_lagging_replica_skips_no_change() {
             router.shards()[0].route().is_not_served_by(cluster.name(from), hint);
         };
         redirect(follower, leader);
-        let watcher = router.watch(filter, false, Start::Token(&token), within(PATIENCE));
+        let watcher = router.watches().watch(filter, false, Start::Token(&token), within(PATIENCE));
         let mut watcher = watcher.await.expect("its own token");
         redirect(leader, follower);
 

@@ -78,7 +78,9 @@ impl Play {
             let txn = always(keys.map(|key| Operation::Add { key: key.clone(), by: 1 }).collect());
             let limit = within(limit(&mut random));
             // A failed transaction is still atomic, so the error does not matter.
-            let _ = self.ask(&mut random, async |it: Router| it.txn(txn, None, limit)?.await).await;
+            let _ = self
+                .ask(&mut random, async |it: Router| it.transactions().txn(txn, None, limit)?.await)
+                .await;
             sleep(Duration::from_millis(random.random_range(1..30))).await;
         }
     }
@@ -90,7 +92,7 @@ impl Play {
         let filter = Arc::new(Filter::new(pairs.concat(), &[], "", "").expect("they are keys"));
         let followed = self.ask(random, async |router: Router| {
             let start = mirror.token.as_deref().map_or(Start::State, Start::Token);
-            let mut watcher = router.watch(filter, false, start, until).await?;
+            let mut watcher = router.watches().watch(filter, false, start, until).await?;
             let (mut counts, mut is_exact) = (mirror.counts.clone(), mirror.token.is_some());
             while Instant::now() < until {
                 let message = next_message(&mut watcher, &router, Some(until)).await?;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::{join, join_all};
 use kvstore_core::cluster::{KeyGroups, ShardLayout};
 use kvstore_db::injected_bugs::{self, Bug};
@@ -38,7 +40,7 @@ fn below(prefix: &str) -> Arc<Filter> {
 }
 
 async fn watch(router: &Router, prefix: &str, start: Start<'_>) -> Watcher {
-    router.watch(below(prefix), false, start, within(PATIENCE)).await.expect("starts")
+    router.watches().watch(below(prefix), false, start, within(PATIENCE)).await.expect("starts")
 }
 
 /// Reads for `seconds` of virtual time.
@@ -89,7 +91,7 @@ fn stalled_watchers_and_tokens_cross_several_switches() {
         race.store(&keys("g/k", 8)).await;
         let mut stalled = watch(&router, "g/", Start::Now).await;
 
-        let snapshot = router.snapshot(within(PATIENCE)).await.expect("taken");
+        let snapshot = router.snapshots().snapshot(within(PATIENCE)).await.expect("taken");
         let of_snapshot = snapshot.watch_token(&router, &below("g/")).expect("joined");
         let of_watcher = stalled.current_token(&router);
 
@@ -118,6 +120,29 @@ fn stalled_watchers_and_tokens_cross_several_switches() {
     });
 }
 
+/// Converts the token of a watch of one shard to format 1, which has no checksums of positions.
+fn in_format_1(token: &str) -> String {
+    let mut bytes = URL_SAFE_NO_PAD.decode(token).expect("a token is base64url");
+    bytes.truncate(bytes.len() - 2 * size_of::<u32>());
+    bytes[0] = 1;
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+#[test]
+fn token_of_format_1_crosses_a_switch() {
+    Race::run(async |race| {
+        race.reshard(1, 1).await;
+        race.store(&keys("k", 8)).await;
+        let token = in_format_1(&read_from(&race.router(1), "k", Start::Now).await.token);
+
+        race.store(&keys("k", 8)).await;
+        race.reshard(1, 3).await;
+        race.store(&keys("k", 8)).await;
+        read_from(&race.router(2), "k", Start::Token(&token)).await.assert_only_events(16);
+    });
+}
+
 #[test]
 #[should_panic(expected = "wrong events")]
 fn skipped_start_of_a_target_is_found() {
@@ -143,7 +168,12 @@ fn watchers_of_a_lagging_node_share_the_changes_that_it_has_missed() {
         race.0.cluster.network.heal();
         let resumed = async {
             loop {
-                let start = router.watch(below("k"), false, Start::Token(&newer), within(PATIENCE));
+                let start = router.watches().watch(
+                    below("k"),
+                    false,
+                    Start::Token(&newer),
+                    within(PATIENCE),
+                );
                 match start.await {
                     Ok(mut watcher) => break receive(&mut watcher, &router, 2).await,
                     Err(_) => sleep(Duration::from_millis(1)).await,

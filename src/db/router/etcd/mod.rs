@@ -62,9 +62,14 @@ pub struct RevisionBounds {
 #[derive(Clone, Copy)]
 pub struct Etcd<'a> {
     pub(super) router: &'a Router,
+    counts: &'a CountCache,
 }
 
 impl<'a> Etcd<'a> {
+    pub(super) const fn new(router: &'a Router, counts: &'a CountCache) -> Self {
+        Self { router, counts }
+    }
+
     async fn propose_etcd(
         self,
         command: EtcdCommand,

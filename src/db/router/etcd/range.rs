@@ -100,7 +100,7 @@ impl RangeReader {
         };
         let remainder = Remainder { revision, start, end };
 
-        let count = match router.etcd_counts.take(&remainder) {
+        let count = match router.etcd().counts.take(&remainder) {
             Some((earlier, total)) => {
                 let end = Some(remainder.start.clone());
                 let between = KeySpan::Range { start: earlier.start, end };
@@ -110,7 +110,7 @@ impl RangeReader {
             None => self.count_span(router, self.query.span.clone(), deadline).await?,
         };
 
-        router.etcd_counts.insert(remainder, count);
+        router.etcd().counts.insert(remainder, count);
         Ok(count)
     }
 

@@ -188,15 +188,14 @@ impl KeyHistory<'_> {
         debug_assert!(cut < now, "closing a future time would date writes in the future");
 
         // A report from the future belongs to a wrong clock, or to epochs that a restore has replaced.
-        let closed_at =
-            Timestamp::from_millis(self.router.history_closed_at.load(Ordering::Relaxed));
+        let closed_at = Timestamp::from_millis(self.closed_at.load(Ordering::Relaxed));
         let is_closed = cut < closed_at && closed_at <= now;
         if is_closed || injected_bugs::is(Bug::UnclosedPastRead) {
             return Ok(());
         }
 
         self.synchronize_clocks(now, deadline).await?;
-        self.router.history_closed_at.store(now.as_millis(), Ordering::Relaxed);
+        self.closed_at.store(now.as_millis(), Ordering::Relaxed);
         Ok(())
     }
 }

@@ -45,6 +45,7 @@ impl KeyHistory<'_> {
 
         let read = Read::versions(query);
         self.router
+            .transactions()
             .gather_resolved(&read, &(slices, shards), Freshness::Linearizable, deadline)
             .await
     }

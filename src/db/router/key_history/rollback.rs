@@ -65,7 +65,7 @@ impl KeyHistory<'_> {
     ///
     /// # Errors
     ///
-    /// As [`Router::txn`].
+    /// As [`Transactions::txn`](crate::router::Transactions::txn).
     pub async fn roll_back(
         self,
         steps: &[RollbackStep],
@@ -79,7 +79,11 @@ impl KeyHistory<'_> {
 
         let txn = transaction(steps, writes);
         self.router.sample_write(txn.keys());
-        let outcome = self.router.coordinate_as(txn, fingerprint, request_id, deadline).await?;
+        let outcome = self
+            .router
+            .transactions()
+            .coordinate_as(txn, fingerprint, request_id, deadline)
+            .await?;
         rollback_outcome(&outcome, steps.len()).ok_or_else(|| {
             Error::new(Reason::Internal, format!("unexpected outcome of a rollback: {outcome:?}"))
         })

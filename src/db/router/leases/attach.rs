@@ -17,7 +17,8 @@ use super::{Leases, by_home, lease_error, merged};
 use crate::shard::leases::LeaseQuery;
 
 impl Leases<'_> {
-    /// As [`Router::txn`](crate::router::Router::txn). If a lease must be verified, the returned future proposes the transaction.
+    /// As [`Transactions::txn`](crate::router::Transactions::txn). If a lease must be verified, the
+    /// returned future proposes the transaction.
     pub(in crate::router) fn leased_txn(
         self,
         txn: Txn,
@@ -28,8 +29,12 @@ impl Leases<'_> {
         let slices = self.router.slices();
         let mut proposed = None;
         if !txn.leases().any(|(key, lease)| is_foreign(slices, key, lease.id)) {
-            proposed =
-                Some(self.router.txn_in(slices, txn.clone(), request_id.clone(), deadline)?);
+            proposed = Some(self.router.transactions().txn_in(
+                slices,
+                txn.clone(),
+                request_id.clone(),
+                deadline,
+            )?);
         }
 
         Ok(Box::pin(async move {
@@ -64,7 +69,7 @@ impl Leases<'_> {
         deadline: Instant,
     ) -> Result<TxnOutcome> {
         self.verify_leases(slices, &mut txn, deadline).await?;
-        self.router.txn_in(slices, txn, request_id, deadline)?.await
+        self.router.transactions().txn_in(slices, txn, request_id, deadline)?.await
     }
 
     async fn verify_leases(self, slices: ShardMap, txn: &mut Txn, deadline: Instant) -> Result<()> {

@@ -23,7 +23,7 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::{LeaseId, RequestId, ShardId};
 use tokio::time::{Instant, sleep};
 
-use self::shares::LeaseLimit;
+use self::shares::{CensusCache, LeaseLimit};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use super::{Freshness, Router, rejection_error, wait};
@@ -38,9 +38,14 @@ const LOCKED_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy)]
 pub struct Leases<'a> {
     pub(super) router: &'a Router,
+    censuses: &'a CensusCache,
 }
 
-impl Leases<'_> {
+impl<'a> Leases<'a> {
+    pub(super) const fn new(router: &'a Router, censuses: &'a CensusCache) -> Self {
+        Self { router, censuses }
+    }
+
     /// Proposes `Revoke` in the lease's home. Returns the shard map that it used, the number of
     /// ended leases, and the home's remaining work.
     async fn end_lease(
@@ -250,7 +255,10 @@ impl Leases<'_> {
         let read = &Read::leases(LeaseQuery::Keys(id));
         let gather = |slices: ShardMap| async move {
             let shards = (slices, slices.shards().collect());
-            self.router.gather_resolved(read, &shards, Freshness::Linearizable, deadline).await
+            self.router
+                .transactions()
+                .gather_resolved(read, &shards, Freshness::Linearizable, deadline)
+                .await
         };
         Ok(merged(self.router.across_switches(gather).await?))
     }

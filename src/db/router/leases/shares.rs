@@ -72,7 +72,7 @@ impl Leases<'_> {
         owner: &str,
         deadline: Instant,
     ) -> Result<u64> {
-        let entry = Arc::clone(self.router.lease_censuses.0.lock().entry(home).or_default());
+        let entry = Arc::clone(self.censuses.0.lock().entry(home).or_default());
         let mut cached = timeout_at(deadline, entry.lock()).await.map_err(|_| {
             Error::new(Reason::DeadlineExceeded, "the deadline passed; no lease was granted")
         })?;

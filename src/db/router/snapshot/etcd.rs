@@ -54,7 +54,10 @@ impl<'a> EtcdExport<'a> {
 
         let shard = router.etcd().etcd_shard().id();
         let deadline = Instant::now() + timeout;
-        let page = router.export(&view.snapshot, shard, ExportRequest::Summary, deadline).await?;
+        let page = router
+            .snapshots()
+            .export(&view.snapshot, shard, ExportRequest::Summary, deadline)
+            .await?;
         let ExportOutcome::Summary(summary) = page.outcome else { return Err(malformed().into()) };
         let revision = summary.position.next.saturating_sub(1);
 
@@ -78,7 +81,8 @@ impl<'a> EtcdExport<'a> {
         if let Some((view, request)) = self.view.as_ref().zip(self.requests.pop()) {
             // The revision of a restore is a discontinuity, and has no deletes.
             let shard = self.router.etcd().etcd_shard().id();
-            let page = self.router.export(&view.snapshot, shard, request, deadline).await?;
+            let page =
+                self.router.snapshots().export(&view.snapshot, shard, request, deadline).await?;
             if let ExportOutcome::More(request) = page.outcome {
                 self.requests.push(request);
             }
@@ -117,7 +121,7 @@ impl<'a> RetainedView<'a> {
     async fn take_current(router: &'a Router, deadline: Instant) -> EtcdResult<Self> {
         // This read makes a new shard enter etcd mode.
         router.etcd().etcd_revisions(Freshness::Linearizable, deadline).await?;
-        Ok(Self::new(router, router.snapshot(deadline).await?))
+        Ok(Self::new(router, router.snapshots().snapshot(deadline).await?))
     }
 
     /// Takes a view without a read barrier. Fails with `cause` if this node has no replica.

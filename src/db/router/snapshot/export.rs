@@ -7,13 +7,13 @@ use kvstore_core::error::Result;
 use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
-use super::{Snapshot, snapshot_gone_error};
+use super::{Snapshot, Snapshots, snapshot_gone_error};
 use crate::raft::state::views::View;
+use crate::router::Freshness;
 use crate::router::offload::blocking;
 use crate::router::remote::ReadResult;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
-use crate::router::{Freshness, Router};
 use crate::shard::export::{ExportPage, ExportRequest, export};
 
 impl Snapshot {
@@ -23,21 +23,21 @@ impl Snapshot {
     }
 }
 
-impl Router {
+impl Snapshots<'_> {
     /// Returns the sequence number of each shard's next change, or 0 for a shard without a change
     /// log. Does not pause writes.
     ///
     /// # Errors
     ///
     /// As [`Router::read_key`].
-    pub async fn change_log_ends(&self, deadline: Instant) -> Result<BTreeMap<ShardId, u64>> {
+    pub async fn change_log_ends(self, deadline: Instant) -> Result<BTreeMap<ShardId, u64>> {
         let read = &Read::changes(None, 0);
         let gather = |slices: ShardMap| async move {
             let all = (slices, slices.shards().collect());
-            self.gather(read, all, Freshness::Linearizable, deadline).await?.into_complete()
+            self.router.gather(read, all, Freshness::Linearizable, deadline).await?.into_complete()
         };
 
-        let ends = self.across_switches(gather).await?;
+        let ends = self.router.across_switches(gather).await?;
         Ok(ends.into_iter().flatten().map(|end| (end.shard, end.next)).collect())
     }
 
@@ -47,7 +47,7 @@ impl Router {
     ///
     /// As [`Router::read_key`]. SNAPSHOT_GONE if the view has expired.
     pub async fn export(
-        &self,
+        self,
         snapshot: &Snapshot,
         shard: ShardId,
         request: ExportRequest,
@@ -55,7 +55,7 @@ impl Router {
     ) -> Result<ExportPage> {
         let read = Read::export(snapshot.id, request);
         let pages = self.read_views(&read, snapshot.slices, Some(shard), deadline).await;
-        if self.raced_with_switch(snapshot.slices, &pages) {
+        if self.router.raced_with_switch(snapshot.slices, &pages) {
             return Err(snapshot_gone_error());
         }
         pages?.into_iter().flatten().next().ok_or_else(snapshot_gone_error)

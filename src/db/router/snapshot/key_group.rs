@@ -15,34 +15,35 @@ use kvstore_storage::engine::KeyRange;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::{BACKOFF_MAX, FIRST_BACKOFF, Snapshot, SnapshotGuard, new_id};
+use super::{BACKOFF_MAX, FIRST_BACKOFF, Snapshot, SnapshotGuard, Snapshots, new_id};
 use crate::raft::state::views::View;
 use crate::router::remote::EncounteredLock;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
-use crate::router::{Freshness, PageLimits, Query, Router};
+use crate::router::{Freshness, PageLimits, Query};
 use crate::state_machine::locks::locks_in;
 
 /// Maximum number of views that one snapshot discards because of cross-shard transactions.
 const ATTEMPTS: u32 = 3;
 
-impl Router {
+impl Snapshots<'_> {
     /// Takes a view of `shard`. Returns `None` if the view may lack a committed transaction. `late`
     /// is as in [`Self::committed`].
     async fn try_snapshot(
-        &self,
+        self,
         (slices, shard): (ShardMap, ShardId),
         query: &Query,
         late: &mut BTreeSet<EncounteredLock>,
         deadline: Instant,
     ) -> Result<Option<Snapshot>> {
-        let mut unclaimed = SnapshotGuard { router: self, id: Some(new_id()) };
+        let mut unclaimed = SnapshotGuard { router: self.router, id: Some(new_id()) };
         let view = unclaimed.take_view((slices, shard), deadline).await?;
         let id = unclaimed.id.expect("the snapshot is unclaimed");
 
         if !view.held.is_empty() {
             let locks = self.locks_in_view(id, (slices, shard), query, deadline).await?;
-            if self.committed(slices, &locks, late, deadline).await?.is_some() {
+            if self.router.transactions().committed(slices, &locks, late, deadline).await?.is_some()
+            {
                 return Ok(None);
             }
             // Even an uncommitted transaction affects the view, because locked keys do not expire.
@@ -51,7 +52,7 @@ impl Router {
         }
 
         let ends = if view.next_change > 0 { vec![(shard, view.next_change)] } else { Vec::new() };
-        let ends = self.end_positions(slices, ends, deadline).await?;
+        let ends = self.router.watches().end_positions(slices, ends, deadline).await?;
         let positions = ends.into_iter().map(|end| (shard, end)).collect();
         unclaimed.id.take();
         Ok(Some(Snapshot { id, slices, positions }))
@@ -59,7 +60,7 @@ impl Router {
 
     /// Returns the locks in the range of `query`, in the view of the snapshot `id`.
     async fn locks_in_view(
-        &self,
+        self,
         id: Uuid,
         (slices, shard): (ShardMap, ShardId),
         query: &Query,
@@ -70,24 +71,24 @@ impl Router {
             Query::of_bounds(start.to_vec(), end.map(<[u8]>::to_vec), query.direction(), true);
         let read = Read::snapshot_page(id, keys, PageLimits { items: 1, bytes: 1 });
         let mut page =
-            self.gather(&read, (slices, [shard].into()), Freshness::Stale, deadline).await?;
+            self.router.gather(&read, (slices, [shard].into()), Freshness::Stale, deadline).await?;
         let locks = std::mem::take(&mut page.locks);
         page.into_complete().map(|_| locks)
     }
 
-    /// As [`Router::snapshot`], but the snapshot is valid only for the range of `query`.
-    pub async fn snapshot_for(&self, query: &Query, deadline: Instant) -> Result<Snapshot> {
-        self.sample_range(query);
+    /// As [`Snapshots::snapshot`], but the snapshot is valid only for the range of `query`.
+    pub async fn snapshot_for(self, query: &Query, deadline: Instant) -> Result<Snapshot> {
+        self.router.sample_range(query);
         let mut discarded = 0;
         let mut backoff = FIRST_BACKOFF;
         let mut late = BTreeSet::new();
         while discarded < ATTEMPTS {
-            let slices = self.slices();
+            let slices = self.router.slices();
             let Some(shard) = slices.shard_of_group(query.range()) else { break };
             match Box::pin(self.try_snapshot((slices, shard), query, &mut late, deadline)).await {
                 Ok(Some(snapshot)) => return Ok(snapshot),
                 Ok(None) => discarded += 1,
-                Err(_) if self.is_outdated(slices) => continue,
+                Err(_) if self.router.is_outdated(slices) => continue,
                 Err(error)
                     if error.kind() == Kind::Unavailable && Instant::now() + backoff < deadline => {
                 }

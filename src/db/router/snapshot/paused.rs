@@ -8,15 +8,15 @@ use kvstore_core::types::ShardId;
 use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
+use super::Snapshots;
 use crate::node::{Admission, pause_writes};
-use crate::router::Router;
 use crate::router::remote::{ReadRequest, ReadResponse, ReadResult, Step};
 use crate::shard::{Freshness, ReadHandle, Shard, ViewInfo};
 
-impl Router {
+impl Snapshots<'_> {
     /// Raises a write barrier on those of `shards` that this node leads.
     pub(super) async fn pause_local_writes(
-        &self,
+        self,
         id: Uuid,
         shards: &[ShardId],
         deadline: Instant,
@@ -24,11 +24,11 @@ impl Router {
         let mut answer = ReadResponse::empty();
         let mut routes = Vec::new();
         for shard in shards {
-            let route = self.shard_of_id(*shard)?.route();
+            let route = self.router.shard_of_id(*shard)?.route();
             if route.local_replica().is_some_and(|replica| replica.is_leader()) {
                 routes.push(Arc::clone(route));
             } else {
-                answer.missing.push(self.missing(*shard));
+                answer.missing.push(self.router.missing(*shard));
             }
         }
 
@@ -41,9 +41,9 @@ impl Router {
     /// Returns false if this node cannot run the snapshot step in `request`. Pausing writes
     /// requires that this node leads `shard`, and taking a view during a pause requires that it
     /// holds the write barrier. Returns true for requests that are not snapshot steps.
-    pub(in crate::router) fn may_serve(&self, request: &ReadRequest, shard: ShardId) -> bool {
+    pub(in crate::router) fn may_serve(self, request: &ReadRequest, shard: ShardId) -> bool {
         let ReadRequest::Snapshot { id, step } = request else { return true };
-        let Ok(route) = self.shard_of_id(shard).map(Shard::route) else { return false };
+        let Ok(route) = self.router.shard_of_id(shard).map(Shard::route) else { return false };
         match step {
             Step::Hold => route.local_replica().is_some_and(|replica| replica.is_leader()),
             Step::Take { held: true } => route.barrier().is_held_by(*id),
@@ -58,7 +58,7 @@ impl Router {
     ///
     /// NO_QUORUM if a barrier has expired or this node has lost the leadership.
     pub(super) async fn take_paused_views(
-        &self,
+        self,
         id: Uuid,
         shards: &[ShardId],
         deadline: Instant,
@@ -66,12 +66,12 @@ impl Router {
         let mut response = ReadResponse::empty();
         let mut views = Vec::new();
         for shard_id in shards {
-            let shard = self.shard_of_id(*shard_id)?;
+            let shard = self.router.shard_of_id(*shard_id)?;
             match shard.read_handle(Freshness::Linearizable) {
                 Some(handle) if shard.route().barrier().is_held_by(id) => {
                     views.push(take_view(shard, handle, id));
                 }
-                _ => response.missing.push(self.missing(*shard_id)),
+                _ => response.missing.push(self.router.missing(*shard_id)),
             }
         }
 

@@ -49,6 +49,7 @@ use tokio_util::sync::CancellationToken;
 use super::super::layouts::switched_error;
 use super::super::shard_map::ShardMap;
 use super::super::{Router, rejection_error, wait};
+use super::Transactions;
 use super::sub_txns::{
     PreparedSubTxn, SubTxn, participant_findings, participant_results, split_by_shard, with_found,
 };
@@ -86,7 +87,7 @@ const FOLLOWED_MAX: usize = 100_000;
 
 /// State shared by all coordinators on a node.
 #[derive(Default)]
-pub(in crate::router) struct Transactions {
+pub(in crate::router) struct TxnState {
     /// The last time read from each primary shard's clock, and the local time at which that reading
     /// was received.
     clocks: Mutex<BTreeMap<ShardId, (Timestamp, Instant)>>,
@@ -98,7 +99,7 @@ pub(in crate::router) struct Transactions {
     pub(super) searched_terms: Mutex<BTreeMap<ShardId, u64>>,
 }
 
-impl Transactions {
+impl TxnState {
     /// Takes the ids of the transactions whose commit records can be deleted, by primary shard.
     pub(super) fn take_finished(&self) -> BTreeMap<ShardId, Vec<TxnId>> {
         std::mem::take(&mut *self.followed.lock())
@@ -212,7 +213,8 @@ impl Coordinator {
                 age = Some((millis << AGE_RANDOM_BITS) | u64::from(bits(id, 0)));
             }
             let commit_within = COMMIT_WITHIN + self.request.transfer_time();
-            let not_after = self.router.clock_of(home)?.saturating_add(commit_within);
+            let not_after =
+                self.router.transactions().clock_of(home)?.saturating_add(commit_within);
             let this = Attempt { id, age: age.unwrap_or_default(), home, not_after };
             match self.try_once(this, part, parts).await {
                 Ok(Some(outcome)) => return Ok(outcome),
@@ -240,6 +242,7 @@ impl Coordinator {
         part: SubTxn,
         others: BTreeMap<ShardId, SubTxn>,
     ) -> Result<Option<TxnOutcome>> {
+        debug_assert!(!others.contains_key(&this.home), "the primary shard needs no Prepare");
         let shards: Vec<_> = others.keys().copied().collect();
         let others = match self.prepare(this, others).await {
             Ok(Some(others)) => others,
@@ -256,6 +259,7 @@ impl Coordinator {
         let primary_reads = [&part.txn.operations, &part.txn.otherwise]
             .map(|branch| branch.iter().any(|it| matches!(it, Operation::Get { .. })));
         let votes: PrepareNumbers = others.iter().map(|other| (other.shard, other.vote)).collect();
+        assert_eq!(others.len(), shards.len(), "every participant is prepared before the commit");
         let commit = Commit {
             id: this.id,
             age: this.age,
@@ -299,7 +303,12 @@ impl Coordinator {
             return Ok(Some(with_found(outcome, others)));
         }
         if let TxnStepResult::Late { clock } = answer {
-            self.router.txns.clocks.lock().insert(this.home, (clock, Instant::now()));
+            self.router
+                .transactions()
+                .state
+                .clocks
+                .lock()
+                .insert(this.home, (clock, Instant::now()));
         }
         self.unlock(this.id, &shards).await;
         Ok(None)
@@ -324,8 +333,11 @@ impl Coordinator {
         let Attempt { id, age, home, not_after } = this;
         let asked = parts.into_iter().map(async |(shard, part)| {
             let prepare = Prepare { id, age, home, not_after, part: part.txn.clone() };
-            let outcome =
-                self.router.take_txn_step(shard, TxnStep::Prepare(prepare), until).await?;
+            let outcome = self
+                .router
+                .transactions()
+                .take_txn_step(shard, TxnStep::Prepare(prepare), until)
+                .await?;
 
             let Ok(DetailedStep { result, findings, time }) = outcome.try_into() else {
                 return Ok(None);
@@ -401,8 +413,11 @@ impl Coordinator {
             let Some(unknown) = lost.or(doubt).filter(|_| !is_final) else { return Ok(response) };
 
             if is_answered
-                && let Ok(None) =
-                    self.router.resolve_on_primary(home, id, not_after, self.deadline).await
+                && let Ok(None) = self
+                    .router
+                    .transactions()
+                    .resolve_on_primary(home, id, not_after, self.deadline)
+                    .await
             {
                 // An earlier Commit may still be in flight, but the primary will now reject it.
                 return Ok(response);
@@ -424,10 +439,10 @@ impl Coordinator {
         spawn(async move {
             let deadline = Instant::now() + FINISH_WITHIN;
             let told = votes.into_iter().map(|(shard, vote)| {
-                router.finish(shard, this.id, Some((verdict, vote)), deadline)
+                router.transactions().finish(shard, this.id, Some((verdict, vote)), deadline)
             });
             if join_all(told).await.iter().all(Result::is_ok) {
-                router.txns.record_finished(this.home, this.id);
+                router.transactions().state.record_finished(this.home, this.id);
             }
         });
     }
@@ -445,22 +460,23 @@ impl Coordinator {
     }
 }
 
-impl Router {
+impl Transactions<'_> {
     /// Sends a transaction's verdict and the participant's prepare number to that participant. `None`
     /// means abort.
     ///
     /// # Errors
     ///
-    /// As [`Self::put`].
+    /// As [`Router::put`].
     pub(super) async fn finish(
-        &self,
+        self,
         shard: ShardId,
         id: TxnId,
         committed: Option<(Verdict, PrepareNumber)>,
         deadline: Instant,
     ) -> Result<()> {
         let command = Verdict::finish_command(id, committed);
-        let ticket = self.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
+        let ticket =
+            self.router.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
         wait(ticket, deadline).await.map(drop)
     }
 
@@ -470,9 +486,9 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::put`].
+    /// As [`Router::put`].
     pub(super) async fn resolve_on_primary(
-        &self,
+        self,
         home: ShardId,
         id: TxnId,
         not_after: Timestamp,
@@ -488,9 +504,9 @@ impl Router {
     }
 
     /// Estimates the current time on a shard's clock.
-    fn clock_of(&self, shard: ShardId) -> Result<Timestamp> {
-        let route = self.shard_of_id(shard)?.route();
-        let told = self.txns.clocks.lock().get(&shard).copied();
+    fn clock_of(self, shard: ShardId) -> Result<Timestamp> {
+        let route = self.router.shard_of_id(shard)?.route();
+        let told = self.state.clocks.lock().get(&shard).copied();
         let told = told.map(|(clock, at)| clock.saturating_add(at.elapsed()));
         let here = route.local_replica().map(|replica| replica.now());
         told.max(here).map_or_else(|| route.wall_clock(), Ok)
@@ -498,7 +514,7 @@ impl Router {
 
     /// Proposes a two-phase commit step to a shard and waits for the outcome.
     pub async fn take_txn_step(
-        &self,
+        self,
         shard: ShardId,
         step: TxnStep,
         deadline: Instant,
@@ -506,9 +522,10 @@ impl Router {
         // A participant stores the attribution with its write intents, so later steps need none.
         let is_prepare = matches!(step, TxnStep::Prepare(_));
         let change = Change::txn_step(step);
-        let command = if is_prepare { self.command(change, None) } else { change.into() };
+        let command = if is_prepare { self.router.command(change, None) } else { change.into() };
 
-        let ticket = self.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
+        let ticket =
+            self.router.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
         wait(ticket, deadline).await
     }
 }

@@ -23,11 +23,11 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
 use tokio::time::{Instant, sleep};
 
-use super::super::Router;
 use super::super::gather::GatherResult;
 use super::super::remote::{Decisions, EncounteredLock};
 use super::super::shard_map::ShardMap;
 use super::super::typed_read::Read;
+use super::Transactions;
 use crate::injected_bugs::{self, Bug};
 use crate::shard::{Freshness, ReadHandle};
 use crate::state_machine::locks::Verdict;
@@ -43,7 +43,7 @@ const RACES_MAX: u32 = 6;
 struct Retries {
     /// The locks of the previous attempt.
     previous: BTreeSet<EncounteredLock>,
-    /// As in [`Router::committed`].
+    /// As in [`Transactions::committed`].
     late: BTreeSet<EncounteredLock>,
     pause: Duration,
 }
@@ -54,8 +54,8 @@ impl Retries {
     }
 }
 
-impl Router {
-    /// As [`Self::gather`], but retries until the results are certain to include every transaction
+impl Transactions<'_> {
+    /// As [`Router::gather`], but retries until the results are certain to include every transaction
     /// that committed before the read began.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Router {
     /// The errors of [`GatherResult::into_complete`]; NO_LEADER if the deadline passes before a
     /// participant applies a decision.
     pub(in crate::router) async fn gather_resolved<T>(
-        &self,
+        self,
         read: &Read<T>,
         shards: &(ShardMap, BTreeSet<ShardId>),
         freshness: Freshness,
@@ -71,7 +71,8 @@ impl Router {
     ) -> Result<Vec<T>> {
         let mut retries = Retries::new();
         loop {
-            let mut gathered = self.gather(read, shards.clone(), freshness, deadline).await?;
+            let mut gathered =
+                self.router.gather(read, shards.clone(), freshness, deadline).await?;
             let mut locks = std::mem::take(&mut gathered.locks);
             let result = gathered.into_complete()?;
 
@@ -88,7 +89,7 @@ impl Router {
     /// As [`Self::gather_resolved`], but reads a single shard at one point in time. Returns `None`
     /// if new transactions keep invalidating the read.
     pub(in crate::router) async fn gather_at_one_time<T>(
-        &self,
+        self,
         read: &Read<T>,
         shard: &(ShardMap, BTreeSet<ShardId>),
         freshness: Freshness,
@@ -104,7 +105,7 @@ impl Router {
         let mut retries = Retries::new();
         let mut races = 0;
         while races < RACES_MAX {
-            let mut gathered = self.gather(read, shard.clone(), freshness, deadline).await?;
+            let mut gathered = self.router.gather(read, shard.clone(), freshness, deadline).await?;
             let locks = std::mem::take(&mut gathered.locks);
             let result = gathered.into_complete()?;
 
@@ -121,7 +122,7 @@ impl Router {
     /// Returns true if a result is valid despite its `locks`. Otherwise waits until the read should
     /// be repeated.
     async fn validate_read(
-        &self,
+        self,
         slices: ShardMap,
         locks: BTreeSet<EncounteredLock>,
         retries: &mut Retries,
@@ -161,7 +162,7 @@ impl Router {
     /// `late` accumulates the locks whose commit deadline has passed without a decision. If a retry
     /// sees such a lock again, its transaction was aborted.
     pub(in crate::router) async fn committed(
-        &self,
+        self,
         slices: ShardMap,
         met: &BTreeSet<EncounteredLock>,
         late: &mut BTreeSet<EncounteredLock>,
@@ -178,7 +179,7 @@ impl Router {
             let ids = locks.iter().map(|lock| lock.id).collect();
             let request = Read::decisions(ids);
             let asked = (slices, BTreeSet::from([home]));
-            let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
+            let told = self.router.gather(&request, asked, Freshness::Linearizable, deadline).await;
             let told = told.and_then(GatherResult::into_complete)?;
 
             for decisions in told.into_iter().flatten() {

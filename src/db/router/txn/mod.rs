@@ -23,7 +23,7 @@ use kvstore_core::types::RequestId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::coordinator::Transactions;
+pub(super) use self::coordinator::TxnState;
 use self::coordinator::{Coordinator, TxnRequest};
 pub(super) use self::intents::decisions_of;
 use self::orphans::COORDINATED_MAX;
@@ -39,26 +39,37 @@ const TXN_COPIES: usize = 2;
 /// Memory that a coordinator uses in addition to its transaction.
 const COORDINATOR_BYTES: usize = 4 << 10;
 
-impl Router {
+/// Runs transactions, and resolves those that a read or a failed coordinator has left undecided.
+#[derive(Clone, Copy)]
+pub struct Transactions<'a> {
+    router: &'a Router,
+    state: &'a TxnState,
+}
+
+impl<'a> Transactions<'a> {
+    pub(super) const fn new(router: &'a Router, state: &'a TxnState) -> Self {
+        Self { router, state }
+    }
+
     /// Runs a transaction. If the future is dropped, a cross-shard transaction completes its
     /// current attempt but starts no other.
     ///
     /// # Errors
     ///
-    /// As [`Self::put`].
+    /// As [`Router::put`].
     pub fn txn(
-        &self,
+        self,
         txn: Txn,
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<TxnOutcome>> + use<>> {
-        self.sample_write(txn.keys());
+        self.router.sample_write(txn.keys());
         if txn.leases().next().is_some() {
-            return self.leases().leased_txn(txn, request_id, deadline).map(Either::Left);
+            return self.router.leases().leased_txn(txn, request_id, deadline).map(Either::Left);
         }
 
-        let slices = self.slices();
-        if self.expects_switch(slices) && slices.is_one_shard(txn.keys()) {
+        let slices = self.router.slices();
+        if self.router.expects_switch(slices) && slices.is_one_shard(txn.keys()) {
             return self.txn_across_switches(slices, txn, request_id, deadline).map(Either::Left);
         }
         self.txn_in(slices, txn, request_id, deadline).map(Either::Right)
@@ -67,13 +78,13 @@ impl Router {
     /// As [`Self::txn_in`], but keeps a copy of `txn`, because a retired route cannot redirect a
     /// command whose keys are now in several shards.
     fn txn_across_switches(
-        &self,
+        self,
         mut slices: ShardMap,
         txn: Txn,
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<BoxFuture<'static, Result<TxnOutcome>>> {
-        let router = self.clone();
+        let router = self.router.clone();
         let mut proposed = self.txn_in(slices, txn.clone(), request_id.clone(), deadline)?;
 
         Ok(Box::pin(async move {
@@ -83,14 +94,19 @@ impl Router {
                     outcome => return outcome,
                 }
                 slices = router.slices();
-                proposed = router.txn_in(slices, txn.clone(), request_id.clone(), deadline)?;
+                proposed = router.transactions().txn_in(
+                    slices,
+                    txn.clone(),
+                    request_id.clone(),
+                    deadline,
+                )?;
             }
         }))
     }
 
     /// Proposes a transaction to the shards of `slices`, without verifying its leases.
     pub(super) fn txn_in(
-        &self,
+        self,
         slices: ShardMap,
         txn: Txn,
         request_id: Option<RequestId>,
@@ -99,7 +115,7 @@ impl Router {
         let shard = txn.keys().next().map_or(0, |key| slices.position(key.as_bytes()));
         if !slices.is_one_shard(txn.keys()) {
             let fingerprint = Fingerprint::of_txn(&txn);
-            self.claim_id(request_id.as_ref(), || fingerprint)?;
+            self.router.claim_id(request_id.as_ref(), || fingerprint)?;
             let verified_in = txn.leases().next().map(|_| slices);
             let request =
                 TxnRequest { txn, fingerprint, request_id, batch_fingerprint: None, verified_in };
@@ -107,11 +123,11 @@ impl Router {
         }
 
         let change = Change::Txn(Box::new(txn));
-        self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
+        self.router.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
-        let shard = &self.shards_of(slices)[shard];
+        let shard = &self.router.shards_of(slices)[shard];
         let ticket =
-            shard.route().propose_until(self.command(change, request_id), Some(deadline))?;
+            shard.route().propose_until(self.router.command(change, request_id), Some(deadline))?;
 
         Ok(Either::Right(async move {
             match wait(ticket, deadline).await? {
@@ -123,7 +139,7 @@ impl Router {
 
     /// Stores a cross-shard batch atomically. Returns the number of values.
     pub(super) fn coordinate_batch(
-        &self,
+        self,
         batch: Batch,
         deadline: Instant,
     ) -> impl Future<Output = Result<u32>> + use<> {
@@ -150,7 +166,7 @@ impl Router {
     /// Runs `txn` with a coordinator, even if its keys are in one shard. Unlike a single command, it
     /// then has priority over younger transactions while it waits for locks.
     pub(super) fn coordinate_txn(
-        &self,
+        self,
         txn: Txn,
         deadline: Instant,
     ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
@@ -160,7 +176,7 @@ impl Router {
 
     /// As [`Self::coordinate_txn`], but `fingerprint` identifies the retries of `request_id`.
     pub(super) fn coordinate_as(
-        &self,
+        self,
         txn: Txn,
         fingerprint: Fingerprint,
         request_id: Option<RequestId>,
@@ -174,16 +190,16 @@ impl Router {
 
     /// Starts the coordinator of a cross-shard transaction.
     fn coordinate(
-        &self,
+        self,
         request: TxnRequest,
         deadline: Instant,
     ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
         let deadline = deadline.min(Instant::now() + COORDINATED_MAX);
         let bytes = TXN_COPIES * request.txn.size_bytes() + COORDINATOR_BYTES;
-        let charge = self.account.as_ref().map(|account| account.force(bytes));
+        let charge = self.router.account.as_ref().map(|account| account.force(bytes));
         let abandoned = CancellationToken::new();
         let waiting = abandoned.clone().drop_guard();
-        let coordinator = Coordinator { router: self.clone(), request, deadline, abandoned };
+        let coordinator = Coordinator { router: self.router.clone(), request, deadline, abandoned };
         let outcome = spawn(coordinator.run().inspect(|_| drop(charge)));
         async move {
             let _waiting = waiting;

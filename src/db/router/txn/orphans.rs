@@ -10,7 +10,7 @@ use kvstore_core::error::Result;
 use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
-use super::super::Router;
+use super::Transactions;
 use crate::injected_bugs::{self, Bug};
 use crate::shard::Shard;
 use crate::state_machine::locks::{Decision, PreparedTxn};
@@ -30,28 +30,29 @@ const DECISION_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of one recovery pass. The next pass retries.
 const WITHIN: Duration = Duration::from_secs(2);
 
-impl Router {
+impl Transactions<'_> {
     /// Resolves orphaned transactions in the shards that this node leads, and deletes the decisions
     /// that all participants have applied.
-    pub async fn end_left_transactions(&self) {
+    pub async fn end_left_transactions(self) {
         let deadline = Instant::now() + WITHIN;
-        let followed = self.txns.take_finished().into_iter();
+        let followed = self.state.take_finished().into_iter();
         // If this fails, the primary shard's leader deletes the decisions later.
         join_all(followed.map(|(home, ids)| self.forget(home, ids, deadline))).await;
 
         // The coordinators of a new leader's locks have probably failed with its predecessor.
-        let led = self.shards().iter().filter_map(|shard| Some((shard.id(), shard.ready_term()?)));
+        let led =
+            self.router.shards().iter().filter_map(|shard| Some((shard.id(), shard.ready_term()?)));
         let terms: BTreeMap<_, _> = led.collect();
-        let earlier = std::mem::replace(&mut *self.txns.searched_terms.lock(), terms.clone());
+        let earlier = std::mem::replace(&mut *self.state.searched_terms.lock(), terms.clone());
         let is_new =
             |id: ShardId| terms.get(&id).is_some_and(|term| earlier.get(&id) != Some(term));
 
         let deadline = Instant::now() + WITHIN;
-        let unfinished = self.shards().iter().filter(|shard| shard.has_unfinished());
+        let unfinished = self.router.shards().iter().filter(|shard| shard.has_unfinished());
         join_all(unfinished.map(|it| self.resolve_orphans_in(it, is_new(it.id()), deadline))).await;
     }
 
-    async fn resolve_orphans_in(&self, shard: &Shard, is_after_election: bool, deadline: Instant) {
+    async fn resolve_orphans_in(self, shard: &Shard, is_after_election: bool, deadline: Instant) {
         let found = shard.overdue(is_after_election).and_then(|held| {
             let decided = self.orphaned_decisions(shard)?;
             Ok((held, decided))
@@ -77,9 +78,9 @@ impl Router {
         }
     }
 
-    fn orphaned_decisions(&self, shard: &Shard) -> Result<Vec<(TxnId, Decision)>> {
+    fn orphaned_decisions(self, shard: &Shard) -> Result<Vec<(TxnId, Decision)>> {
         let now = Instant::now();
-        let next_scans = &self.txns.next_decision_scans;
+        let next_scans = &self.state.next_decision_scans;
         if next_scans.lock().get(&shard.id()).is_some_and(|next| now < *next) {
             return Ok(Vec::new());
         }
@@ -93,7 +94,7 @@ impl Router {
 
     /// Resolves a transaction that holds locks on `shard`, and applies the decision there.
     async fn unlock(
-        &self,
+        self,
         shard: ShardId,
         id: TxnId,
         held: PreparedTxn,
@@ -113,7 +114,7 @@ impl Router {
     /// Sends a commit decision to all participants, and then deletes the decision from the primary
     /// shard (`home`).
     async fn finish_and_forget(
-        &self,
+        self,
         home: ShardId,
         id: TxnId,
         decision: Decision,
@@ -131,7 +132,7 @@ impl Router {
         self.forget(home, vec![id], deadline).await
     }
 
-    async fn forget(&self, home: ShardId, ids: Vec<TxnId>, deadline: Instant) -> Result<()> {
+    async fn forget(self, home: ShardId, ids: Vec<TxnId>, deadline: Instant) -> Result<()> {
         self.take_txn_step(home, TxnStep::Forget { ids }, deadline).await.map(drop)
     }
 }

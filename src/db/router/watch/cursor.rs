@@ -85,19 +85,19 @@ impl Cursor {
 
         let shard = self.shard;
         let next = self.next;
-        let read = Box::pin(router.with_read_permit(account, move |router| async move {
-            if let Some(changes) = router.hub.large_changes.get(shard, next) {
+        let read = Box::pin(router.watches().with_read_permit(account, move |router| async move {
+            if let Some(changes) = router.watches().hub.large_changes.get(shard, next) {
                 return Ok(Some(changes));
             }
 
             let mut changes = read_behind_feed(&router, slices, shard, next).await;
             if router.raced_with_switch(slices, &changes) {
-                changes = router.retired_changes(shard, next).await;
+                changes = router.watches().retired_changes(shard, next).await;
             }
 
             // An empty list would mark the cursor as caught up, and it would skip to the feed's position.
             let changes = changes?.filter(|changes| !changes.rows.is_empty());
-            Ok(changes.map(|changes| router.hub.large_changes.decode(shard, &changes)))
+            Ok(changes.map(|changes| router.watches().hub.large_changes.decode(shard, &changes)))
         }));
         read.await
     }
@@ -110,7 +110,7 @@ async fn read_behind_feed(
     shard: ShardId,
     next: u64,
 ) -> Result<Option<Changes>> {
-    let read = |freshness| router.changes_of(slices, shard, next, freshness, READ_WITHIN);
+    let read = |freshness| router.watches().changes_of(slices, shard, next, freshness, READ_WITHIN);
     let stale = read(Freshness::Stale).await?;
 
     // The feed is past this change, so a replica that has not reached it is lagging.

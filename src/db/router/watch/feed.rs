@@ -28,10 +28,10 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::READ_WITHIN;
 use super::index::Index;
 use super::large_changes::LargeChanges;
 use super::position::{Lookups, Position, checksum};
+use super::{READ_WITHIN, Watches};
 use crate::budget::Account;
 use crate::router::gather::GatherResult;
 use crate::router::remote::ShardChanges;
@@ -197,7 +197,7 @@ impl Hub {
 
         // Just after a switch, other watchers are about to need the shard's first changes.
         let is_crossing = self.switched_at.lock().is_some_and(|at| at.elapsed() < CROSSING_TIME);
-        let first = router.first_position(slices, shard);
+        let first = router.watches().first_position(slices, shard);
         let start = first.filter(|_| is_crossing && !router.is_outdated(slices)).unwrap_or(end);
 
         let bytes_max = (self.cache_bytes.load(Ordering::Relaxed) / slices.count.max(1) as usize)
@@ -206,7 +206,7 @@ impl Hub {
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(shard, Arc::downgrade(&feed));
 
-        if router.final_position(slices, shard) != Some(start) {
+        if router.watches().final_position(slices, shard) != Some(start) {
             tokio::spawn(follow(router.charging(None), slices, shard, Arc::downgrade(&feed)));
         }
         feed
@@ -222,16 +222,16 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
             () = router.until_outdated(slices) => {}
             () = tail(&router, slices, shard, &feed) => return,
         }
-        *router.hub.switched_at.lock() = Some(Instant::now());
+        *router.watches().hub.switched_at.lock() = Some(Instant::now());
     }
 
-    if let Some(end) = router.final_position(slices, shard) {
+    if let Some(end) = router.watches().final_position(slices, shard) {
         Box::pin(finish(&router, shard, end.next, &feed)).await;
         drop(router);
         sleep(CROSSING_TIME).await;
     } else {
         // The watchers reset, and scan the new layout.
-        router.hub.index.read().notify_all(shard, 0);
+        router.watches().hub.index.read().notify_all(shard, 0);
     }
 
     // Free the buffer, because a watcher whose client has stalled keeps the feed.
@@ -243,7 +243,7 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
 /// Reads a retired shard's change log up to its `end`, and then wakes the watchers so that they
 /// continue in the next layout.
 async fn finish(router: &Router, shard: ShardId, end: u64, feed: &Weak<Feed>) {
-    let index = &router.hub.index;
+    let index = &router.watches().hub.index;
     if let Some(feed) = feed.upgrade() {
         *feed.failure.lock() = None;
         let mut recent = feed.recent.write();
@@ -252,7 +252,7 @@ async fn finish(router: &Router, shard: ShardId, end: u64, feed: &Weak<Feed>) {
     }
 
     while let Some(next) = feed.upgrade().map(|feed| feed.next()).filter(|next| *next < end) {
-        let read = router.retired_changes(shard, next).await;
+        let read = router.watches().retired_changes(shard, next).await;
         let Some(feed) = feed.upgrade() else { return };
         *feed.failure.lock() = read.as_ref().err().cloned();
 
@@ -282,9 +282,10 @@ async fn finish(router: &Router, shard: ShardId, end: u64, feed: &Weak<Feed>) {
 /// Tails a shard's change log until the feed is dropped.
 async fn tail(router: &Router, slices: ShardMap, shard: ShardId, feed: &Weak<Feed>) {
     while let Some(next) = feed.upgrade().map(|feed| feed.next()) {
-        let told = router.changes_of(slices, shard, next, Freshness::Stale, FOLLOW_WITHIN).await;
+        let told =
+            router.watches().changes_of(slices, shard, next, Freshness::Stale, FOLLOW_WITHIN).await;
         let Some(feed) = feed.upgrade() else { return };
-        let index = &router.hub.index;
+        let index = &router.watches().hub.index;
         let is_cut_off =
             |error: &&Error| [Reason::NoQuorum, Reason::NoLeader].contains(&error.reason());
         *feed.failure.lock() = told.as_ref().err().filter(is_cut_off).cloned();
@@ -447,28 +448,28 @@ impl Change {
     }
 }
 
-impl Router {
+impl Watches<'_> {
     /// Runs `read` with a permit from the semaphore that limits watchers' concurrent reads. The
     /// read runs as a separate task, because a watcher whose client stops reading is not polled and
     /// would otherwise hold its permit indefinitely. The result counts against the memory budget of
     /// `account` until the watcher takes it.
     pub(super) async fn with_read_permit<T, F>(
-        &self,
+        self,
         account: Option<&Arc<Account>>,
-        read: impl FnOnce(Self) -> F + Send + 'static,
+        read: impl FnOnce(Router) -> F + Send + 'static,
     ) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send,
     {
-        let router = self.clone();
+        let router = self.router.clone();
         let account = account.cloned();
         let task = tokio::spawn(async move {
             let reserved = match account {
                 Some(it) => Some(it.reserve(READ_BYTES, Instant::now() + READ_WITHIN).await?),
                 None => None,
             };
-            let _turn = router.hub.turns.acquire().await;
+            let _turn = router.watches().hub.turns.acquire().await;
             Ok((read(router.clone()).await?, reserved))
         });
 
@@ -478,7 +479,7 @@ impl Router {
 
     /// Returns a shard's changes starting at `from`, waiting for one if there is none yet.
     pub(super) async fn changes_of(
-        &self,
+        self,
         slices: ShardMap,
         shard: ShardId,
         from: u64,
@@ -488,7 +489,7 @@ impl Router {
         let request = Read::changes(Some(from), READ_BYTES);
         let shards = (slices, [shard].into());
         let deadline = Instant::now() + within;
-        let told = self.gather(&request, shards, freshness, deadline).await;
+        let told = self.router.gather(&request, shards, freshness, deadline).await;
         let told = told.and_then(GatherResult::into_complete)?.into_iter().flatten().next();
         told.ok_or_else(|| {
             Error::new(
@@ -501,14 +502,14 @@ impl Router {
     /// Returns the next sequence number of each of `shards`, read linearizably, or 0 for a shard
     /// without a change log.
     pub(super) async fn next_changes(
-        &self,
+        self,
         slices: ShardMap,
         shards: &[ShardId],
         deadline: Instant,
     ) -> Result<Vec<u64>> {
         let request = Read::changes(None, 0);
         let asked = (slices, shards.iter().copied().collect());
-        let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
+        let told = self.router.gather(&request, asked, Freshness::Linearizable, deadline).await;
         let told: BTreeMap<_, _> = told
             .and_then(GatherResult::into_complete)?
             .into_iter()

@@ -112,6 +112,19 @@ pub struct WatchMessage {
     pub token: Option<String>,
 }
 
+/// Starts watches, and reads the shards' change logs for them.
+#[derive(Clone, Copy)]
+pub struct Watches<'a> {
+    router: &'a Router,
+    hub: &'a Arc<Hub>,
+}
+
+impl<'a> Watches<'a> {
+    pub(super) const fn new(router: &'a Router, hub: &'a Arc<Hub>) -> Self {
+        Self { router, hub }
+    }
+}
+
 /// A pull-based watch: a key filter, and a change log cursor for each watched shard.
 pub struct Watcher {
     filter: Arc<Filter>,

@@ -17,9 +17,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::Watches;
+use crate::router::Freshness;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
-use crate::router::{Freshness, Router};
 use crate::state_machine::Changes;
 
 /// Maximum number of rows that a node reads concurrently to compute their checksums.
@@ -82,10 +83,10 @@ impl Lookups {
     }
 }
 
-impl Router {
+impl Watches<'_> {
     /// Converts each shard's next sequence number into a position.
     pub(in crate::router) async fn end_positions(
-        &self,
+        self,
         slices: ShardMap,
         ends: Vec<(ShardId, u64)>,
         deadline: Instant,
@@ -101,7 +102,7 @@ impl Router {
     /// Checks a position from a token against the change log of `shard`, which may be retired and
     /// ends at `end`. Returns the position to resume from, or `None` if the watcher must reset.
     pub(super) async fn verify_position(
-        &self,
+        self,
         slices: ShardMap,
         (shard, end): (ShardId, Position),
         claimed: Position,
@@ -115,7 +116,7 @@ impl Router {
         if claimed.next < end.next {
             actual = self.position(Log::Live(slices), shard, claimed.next, deadline).await;
         }
-        if self.raced_with_switch(slices, &actual) {
+        if self.router.raced_with_switch(slices, &actual) {
             actual = self.position(Log::Retired, shard, claimed.next, deadline).await;
         }
         let actual = actual?;
@@ -128,7 +129,7 @@ impl Router {
 
     /// Returns the position before change `next`, which must not be past the end of the log.
     async fn position(
-        &self,
+        self,
         log: Log,
         shard: ShardId,
         next: u64,
@@ -140,18 +141,20 @@ impl Router {
 
         // Read in a separate task, because a watcher whose client has stalled is not polled and
         // would hold its permit indefinitely.
-        let router = self.clone();
+        let router = self.router.clone();
         let task = tokio::spawn(async move {
             let busy =
                 |_| Error::overloaded("too many watches or snapshots are starting", RETRY_AFTER);
-            let permit = timeout_at(deadline, router.hub.lookups.permits.acquire());
+            let permit = timeout_at(deadline, router.watches().hub.lookups.permits.acquire());
             let _permit = permit.await.map_err(busy)?;
-            if let Some(position) = router.cached_position(shard, next) {
+            if let Some(position) = router.watches().cached_position(shard, next) {
                 return Ok(position);
             }
 
             let changes = match log {
-                Log::Live(slices) => router.read_row_before(slices, shard, next, deadline).await?,
+                Log::Live(slices) => {
+                    router.watches().read_row_before(slices, shard, next, deadline).await?
+                }
                 Log::Retired => router.read_retired_log(shard, next - 1, 1, deadline).await?,
             };
             let checksum = changes.and_then(|changes| Some(checksum(changes.rows.first()?)));
@@ -162,7 +165,7 @@ impl Router {
         AbortOnDropHandle::new(task).await.unwrap_or_else(stopping)
     }
 
-    fn cached_position(&self, shard: ShardId, next: u64) -> Option<Position> {
+    fn cached_position(self, shard: ShardId, next: u64) -> Option<Position> {
         if next <= 1 {
             return Some(Position { next, checksum: None });
         }
@@ -171,18 +174,19 @@ impl Router {
     }
 
     async fn read_row_before(
-        &self,
+        self,
         slices: ShardMap,
         shard: ShardId,
         next: u64,
         deadline: Instant,
     ) -> Result<Option<Changes>> {
         // Rows never change, so a local replica that has applied the row needs no read barrier.
-        let local = self.shard_of_id(shard)?.read_handle(Freshness::Stale);
+        let local = self.router.shard_of_id(shard)?.read_handle(Freshness::Stale);
         let is_applied = local.is_some_and(|replica| replica.next_change() >= next);
         let freshness = if is_applied { Freshness::Stale } else { Freshness::Linearizable };
         let one_row = Read::changes(Some(next - 1), 1);
-        let found = self.gather(&one_row, (slices, [shard].into()), freshness, deadline).await?;
+        let found =
+            self.router.gather(&one_row, (slices, [shard].into()), freshness, deadline).await?;
         Ok(found.into_complete()?.into_iter().flatten().find_map(|it| it.changes))
     }
 }

@@ -40,7 +40,7 @@ impl Watcher {
         query: Query,
     ) -> Result<WatchMessage> {
         let asked = query.clone().selecting(self.selection.clone());
-        let page = router.with_read_permit(self.account.as_ref(), |router| async move {
+        let page = router.watches().with_read_permit(self.account.as_ref(), |router| async move {
             router.read_page_per_key(&asked, PAGE, Instant::now() + READ_WITHIN).await
         });
         let ReadPage { items, resume_after, .. } = page.await?;
@@ -53,7 +53,7 @@ impl Watcher {
                 let shards: Vec<_> = filter.shards(slices).into_iter().collect();
                 Ok(Milestone {
                     slices,
-                    next: router.next_changes(slices, &shards, deadline).await?,
+                    next: router.watches().next_changes(slices, &shards, deadline).await?,
                 })
             });
             self.scan_end = Some(Box::new(end.await?));

@@ -11,18 +11,18 @@ use tokio::time::{Instant, sleep};
 use super::cursor::{Cursor, Milestone};
 use super::index::Registration;
 use super::token::Token;
-use super::{BEGIN_POLL, Filter, Position, Start, TOKEN_EVERY, Watcher};
+use super::{BEGIN_POLL, Filter, Position, Start, TOKEN_EVERY, Watcher, Watches};
 use crate::router::Router;
 use crate::router::shard_map::ShardMap;
 
-impl Router {
+impl Watches<'_> {
     /// Starts watching the keys of `filter`.
     ///
     /// # Errors
     ///
     /// INVALID_TOKEN; FAILED_PRECONDITION if the cluster keeps no change log; any read error.
     pub async fn watch(
-        &self,
+        self,
         filter: Arc<Filter>,
         keys_only: bool,
         start: Start<'_>,
@@ -35,12 +35,12 @@ impl Router {
         };
 
         let mut watcher = Watcher {
-            listed: Registration::new(&self.hub, &filter),
+            listed: Registration::new(self.hub, &filter),
             filter,
             fingerprint,
             keys_only,
             selection: None,
-            slices: self.slices(),
+            slices: self.router.slices(),
             cursors: SmallVec::new(),
             scan_end: None,
             initial_end: None,
@@ -48,13 +48,13 @@ impl Router {
             state: VecDeque::new(),
             token_due: Instant::now(),
             timer: Box::pin(sleep(TOKEN_EVERY)),
-            account: self.account.clone(),
+            account: self.router.account.clone(),
             is_reading: false,
         };
 
-        watcher.seek_to_end(self, deadline).await?;
+        watcher.seek_to_end(self.router, deadline).await?;
         if let Some(token) = token {
-            watcher.seek_to_token(self, &token, deadline).await?;
+            watcher.seek_to_token(self.router, &token, deadline).await?;
         } else if start == Start::State {
             watcher.begin_state();
         }
@@ -70,16 +70,20 @@ impl Watcher {
             let slices = router.slices();
             let shards: Vec<_> = self.filter.shards(slices).into_iter().collect();
             let ends = async {
-                let next = router.next_changes(slices, &shards, deadline).await?;
+                let next = router.watches().next_changes(slices, &shards, deadline).await?;
                 let ends = shards.iter().copied().zip(next).collect();
-                router.end_positions(slices, ends, deadline).await
+                router.watches().end_positions(slices, ends, deadline).await
             };
 
             let ends = ends.await;
             match ends {
                 Ok(ends) if !ends.contains(&Position::INVALID) => {
                     let cursor = |(shard, end)| {
-                        Cursor::new(shard, end, router.hub.feed(router, slices, shard, end))
+                        Cursor::new(
+                            shard,
+                            end,
+                            router.watches().hub.feed(router, slices, shard, end),
+                        )
                     };
                     self.cursors = shards.into_iter().zip(ends).map(cursor).collect();
                     self.slices = slices;
@@ -148,7 +152,7 @@ impl Watcher {
         }
 
         let checks = self.cursors.iter().zip(&token.positions).map(|(cursor, claimed)| {
-            router.verify_position(
+            router.watches().verify_position(
                 self.slices,
                 (cursor.shard, cursor.resume_at),
                 *claimed,

@@ -167,7 +167,12 @@ impl WatchSet {
         let end = Position { next: current + 1, checksum: None };
         Self {
             router: router.clone(),
-            feed: router.hub.feed(router, router.slices(), router.etcd().etcd_shard().id(), end),
+            feed: router.watches().hub.feed(
+                router,
+                router.slices(),
+                router.etcd().etcd_shard().id(),
+                end,
+            ),
             watches: BTreeMap::new(),
             unread: BTreeSet::new(),
             notified: Arc::default(),
@@ -199,7 +204,7 @@ impl WatchSet {
         let filter = Arc::new(Filter::of_span(options.span.clone()));
         let waker = WatchWaker { id, notified: Arc::clone(&self.notified) };
         let mut watch = Watch {
-            registration: Registration::new(&self.router.hub, &filter),
+            registration: Registration::new(self.router.watches().hub, &filter),
             options,
             filter,
             created: bounds.current,

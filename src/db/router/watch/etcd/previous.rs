@@ -72,7 +72,7 @@ impl WatchSet {
     fn cancel_if_oversized(&mut self, update: WatchSetUpdate) -> WatchSetUpdate {
         let WatchSetUpdate::Events { id, ref events, .. } = update else { return update };
         let bytes = events.response_bytes(self.watches[&id].options.has_previous);
-        let bytes_max = self.router.hub.response_bytes_max.load(Ordering::Relaxed);
+        let bytes_max = self.router.watches().hub.response_bytes_max.load(Ordering::Relaxed);
         if bytes <= bytes_max {
             return update;
         }

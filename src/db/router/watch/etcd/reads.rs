@@ -30,25 +30,28 @@ pub(super) enum OldChanges {
 impl Etcd<'_> {
     /// Reads changes from the change log. Fails only if retrying is pointless.
     pub(super) async fn old_changes(self, from: Revision) -> Result<OldChanges> {
-        let read =
-            self.router.with_read_permit(self.router.account.as_ref(), move |router| async move {
+        let read = self.router.watches().with_read_permit(
+            self.router.account.as_ref(),
+            move |router| async move {
                 let shard = router.etcd().etcd_shard().id();
-                if let Some(changes) = router.hub.large_changes.get(shard, from) {
+                if let Some(changes) = router.watches().hub.large_changes.get(shard, from) {
                     return Ok(OldChanges::Found(changes));
                 }
 
                 let read = router
+                    .watches()
                     .changes_of(router.slices(), shard, from, Freshness::Stale, READ_WITHIN)
                     .await?;
                 match read.changes.filter(|changes| !changes.rows.is_empty()) {
-                    Some(changes) => {
-                        Ok(OldChanges::Found(router.hub.large_changes.decode(shard, &changes)))
-                    }
+                    Some(changes) => Ok(OldChanges::Found(
+                        router.watches().hub.large_changes.decode(shard, &changes),
+                    )),
                     // The replica is behind the one that the feed reads.
                     None if read.next <= from => Ok(OldChanges::Unavailable),
                     None => Box::pin(router.etcd().trimmed_before(from)).await,
                 }
-            });
+            },
+        );
 
         match read.await {
             Ok(OldChanges::Unavailable) => {}

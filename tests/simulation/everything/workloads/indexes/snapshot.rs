@@ -34,7 +34,10 @@ struct Pages {
 
 impl ScannedSnapshot {
     pub(super) async fn take(client: &Client<'_>) -> Result<Self> {
-        let id = client.call(async |at, call| at.router.snapshot(call.deadline).await).await?.id;
+        let id = client
+            .call(async |at, call| at.router.snapshots().snapshot(call.deadline).await)
+            .await?
+            .id;
         let mut snapshot = Self { id, entries: Entries::new() };
 
         let scan = Query::new("", "", PREFIX, Direction::Forward, false)?;
@@ -103,7 +106,7 @@ impl ScannedSnapshot {
     /// Releases the snapshot. It expires instead if the request fails.
     pub(super) async fn release(self, client: &Client<'_>) {
         let released = client.call(async |at, _| {
-            at.router.end_snapshot(self.id, Duration::ZERO);
+            at.router.snapshots().end_snapshot(self.id, Duration::ZERO);
             Ok(())
         });
         let _ = released.await;
