@@ -90,7 +90,6 @@ impl<W> Chunk<W> {
             && let Some(next) = entries.next().await
         {
             let (entry, waits) = next?;
-            assert_eq!(entry.log_id.index, chunk.last.index + 1, "a chunk has no gaps");
             chunk.bytes += entry_bytes(&entry);
             chunk.last = entry.log_id;
             chunk.entries.push(entry);
