@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use kvstore_core::cluster::{ClusterState, KeyGroups, slice_of};
+use kvstore_core::cluster::{Capability, ClusterState, KeyGroups, VersionGate as _, slice_of};
 use kvstore_core::command::{CopiedRow, Split, TtlSeconds, lease_hash};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::{Key, LeaseId, Value, Version};
@@ -340,9 +340,6 @@ impl Agent {
 
     /// Like [`Agent::load`], but loads request ids instead of documents. If the list is empty, the
     /// next batch can use the same sequence number.
-    ///
-    /// Loading request ids does not require a cluster version upgrade, because it reuses the Raft
-    /// command that copies request ids during a shard split.
     pub async fn load_request_ids(
         &self,
         run: u64,
@@ -354,6 +351,13 @@ impl Agent {
         if ids.is_empty() || injected_bugs::is(Bug::DroppedRequestIds) {
             return Ok(());
         }
+        if !self.node()?.has_capability(Capability::CompleteRecords)
+            && ids.iter().any(|id| request_rows::needs_version_8(&id.result))
+        {
+            let message = "the backup has request ids of cluster version 8; run `kvstore cluster upgrade --now`, and repeat the restore";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+
         let row = |LoadedRequestId { id, result, lives_ms }| {
             request_rows::restored(&id, result, lives_ms).filter(|_| lives_ms > 0).ok_or_else(|| {
                 let message = "invalid request id record in the restore request: the id must be 1 to 64 bytes long, the result must be in the backup's encoding, and the lifetime must be at least 1 ms";

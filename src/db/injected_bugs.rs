@@ -103,8 +103,7 @@ pub enum Bug {
     IgnoredLaterLocks,
     /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,
-    /// After resending Commit, a coordinator returns values that the primary shard read at the time
-    /// of the resend instead of at the time of the commit.
+    /// A repeated transaction or Commit returns the current values instead of those that it read.
     RereadAfterCommit,
     /// Locks expire after a timeout, regardless of the primary shard's decision.
     ExpiredLocks,

@@ -421,6 +421,7 @@ impl Cluster {
 
         Settings {
             cluster,
+            cluster_version: Arc::default(),
             node: NodeName(config.node.id.clone()),
             election_timeout: config.raft.election_timeout,
             heartbeat_interval: config.raft.heartbeat_interval,

@@ -351,7 +351,7 @@ impl Client {
                 let filling = self.filling();
                 let value = access::value(next, filling);
                 let entries = keys.iter().map(|key| (access::key(key), value.clone()));
-                Change::PutMany { entries: entries.collect(), ttl: None }
+                Change::PutMany { entries: entries.collect(), ttl: None, part_of: None }
             };
             let id = self.request_id();
             let mut settle = Box::pin(cluster.settle(group, &change, &id, Duration::from_mins(1)));

@@ -639,6 +639,7 @@ impl Cluster {
     ) -> raft::Settings {
         raft::Settings {
             cluster: Uuid::from_u128(7),
+            cluster_version: Arc::default(),
             node: self.names[index].clone(),
             election_timeout: self.shape.election_timeout,
             heartbeat_interval: self.shape.heartbeat_interval,

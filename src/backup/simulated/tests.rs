@@ -9,6 +9,7 @@ use kvstore_core::command::{
 use kvstore_core::types::RequestId;
 use kvstore_db::injected_bugs::{self, Bug};
 use kvstore_db::raft::types::GroupId;
+use kvstore_db::state_machine::Fingerprint;
 use kvstore_net::proto::admin::LoadedLease;
 use kvstore_simulator::seeds::{replay_command, selected};
 use kvstore_simulator::{Shape, shape, simulate, wait};
@@ -96,9 +97,10 @@ impl TestCluster {
 
     /// Sends one shard its share of a non-atomic (`per_shard`) batch that writes all keys.
     async fn put_batch_part(&self, shard: u32) -> Outcome {
-        let keys = (0..KEYS).map(key).filter(|key| self.shard_of(key) == shard);
-        let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
-        self.propose(shard, Change::PutMany { entries, ttl: None }, Some("batch")).await
+        let mut entries: Vec<_> = (0..KEYS).map(|it| (key(it), Value::Json("1".into()))).collect();
+        let part_of = Some(Fingerprint::of_many(&entries, None).bytes());
+        entries.retain(|(key, _)| self.shard_of(key) == shard);
+        self.propose(shard, Change::PutMany { entries, ttl: None, part_of }, Some("batch")).await
     }
 
     async fn begin_resharding(&self, shards: u32) {

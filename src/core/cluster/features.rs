@@ -28,13 +28,19 @@ pub enum Capability {
     StrictKeepTtl,
     /// A full tenant may shrink a value, although the key history grows by a version.
     ShrinkingWrites,
+    /// The record of a request id has the documents that a transaction read, and identifies the
+    /// entire batch of which a shard stored a part.
+    CompleteRecords,
 }
 
 impl Capability {
     /// Returns the cluster version that introduces the capability.
     pub const fn since(self) -> u32 {
         match self {
-            Self::StrictKeepTtl | Self::ShrinkingWrites | Self::ResumableCopies => 8,
+            Self::StrictKeepTtl
+            | Self::ShrinkingWrites
+            | Self::ResumableCopies
+            | Self::CompleteRecords => 8,
         }
     }
 }

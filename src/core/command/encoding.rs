@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands and begin steps follow the rules of cluster version 5; `6` if its transactions and batches follow the rules of cluster version 7; `7` if all commands follow the rules of cluster version 8 |
+//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands and begin steps follow the rules of cluster version 5; `6` if its transactions and batches follow the rules of cluster version 7; `7` if all commands follow the rules of cluster version 8; `8` in etcd mode from cluster version 8 |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -13,7 +13,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas, `15` commit with quota findings |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas, `15` commit with quota findings, `16` part of a batch |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition, bit 3 an attribution |
 //! | slice | attribution, see `attribution.rs` |
 //! | slice | request id |
@@ -22,6 +22,7 @@
 //! | put | key (slice), kind of value (1), value (slice) |
 //! | delete | key (slice) |
 //! | put many | number of entries (varint), then each as of a put |
+//! | part of a batch | the fingerprint of the batch (16), then as put many |
 //! | delete many | number of keys (varint), each a slice |
 //! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve, `6` align clock |
 //! | reshard | see `encoding/reshard.rs` |
@@ -74,6 +75,7 @@ const VERSION_IN_ETCD_MODE_5: u8 = 4;
 const VERSION_WITH_RULES_5: u8 = 5;
 const VERSION_WITH_RULES_7: u8 = 6;
 const VERSION_WITH_RULES_8: u8 = 7;
+const VERSION_IN_ETCD_MODE_8: u8 = 8;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -91,6 +93,7 @@ const RESHARD: u8 = 12;
 const KEY_HISTORY: u8 = 13;
 const QUOTA: u8 = 14;
 const COMMIT_WITH_FINDINGS: u8 = 15;
+const BATCH_PART: u8 = 16;
 
 const SUBTAG_ETCD: u8 = 7;
 const SUBTAG_INDEX: u8 = 8;
@@ -131,7 +134,8 @@ pub enum EntryRules {
     Version5,
     /// As `Version5`, and a quota judges a transaction or a batch by the sum of its operations.
     Version7,
-    /// As `Version7`, and a full tenant may shrink a value under a history policy.
+    /// As `Version7`, and a full tenant may shrink a value under a history policy. The records of
+    /// request ids are complete.
     Version8,
     /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
     /// write can therefore precede the mode.
@@ -139,12 +143,15 @@ pub enum EntryRules {
     /// As `Etcd` and `Version5`. Ranges skip deleted keys, and a large change stores its
     /// previous values in separate rows.
     Etcd5,
+    /// As `Etcd5`, with the complete records of `Version8`.
+    Etcd8,
 }
 
 impl EntryRules {
     /// Returns the rules with which the commands of `proposal` must be applied.
     pub fn of(proposal: &Proposal) -> Self {
         match proposal.0.first() {
+            Some(&VERSION_IN_ETCD_MODE_8) => Self::Etcd8,
             Some(&VERSION_IN_ETCD_MODE_5) => Self::Etcd5,
             Some(&VERSION_IN_ETCD_MODE) => Self::Etcd,
             Some(&VERSION_WITH_RULES_8) => Self::Version8,
@@ -158,7 +165,8 @@ impl EntryRules {
     /// Returns the newest rules that every node of a cluster with this version can apply.
     pub const fn for_version(version: u32, is_etcd: bool) -> Self {
         match (version, is_etcd) {
-            (5.., true) => Self::Etcd5,
+            (8.., true) => Self::Etcd8,
+            (5..=7, true) => Self::Etcd5,
             (_, true) => Self::Etcd,
             (8.., false) => Self::Version8,
             (7, false) => Self::Version7,
@@ -170,7 +178,7 @@ impl EntryRules {
 
     /// True if these are rules of cluster version 5 or later, in either mode.
     pub const fn is_version_5(self) -> bool {
-        matches!(self, Self::Version5 | Self::Version7 | Self::Version8 | Self::Etcd5)
+        matches!(self, Self::Version5 | Self::Version7 | Self::Version8 | Self::Etcd5 | Self::Etcd8)
     }
 
     /// True if these are rules of cluster version 7 or later. The rules of etcd mode sort last, but
@@ -184,9 +192,15 @@ impl EntryRules {
         self >= Self::Version8 && !self.is_etcd()
     }
 
+    /// True if the record of a request id keeps what a transaction read, and identifies a batch in
+    /// any layout.
+    pub const fn has_complete_records(self) -> bool {
+        matches!(self, Self::Version8 | Self::Etcd8)
+    }
+
     /// True if these are rules of etcd mode.
     pub const fn is_etcd(self) -> bool {
-        matches!(self, Self::Etcd | Self::Etcd5)
+        matches!(self, Self::Etcd | Self::Etcd5 | Self::Etcd8)
     }
 }
 
@@ -207,7 +221,7 @@ impl Proposal {
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
         let mut cursor = Cursor::new(&self.0);
-        if !matches!(cursor.u8()?, VERSION..=VERSION_WITH_RULES_8) {
+        if !matches!(cursor.u8()?, VERSION..=VERSION_IN_ETCD_MODE_8) {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);
@@ -237,9 +251,11 @@ impl Proposal {
                 Change::Put { key, value, ttl, if_version }
             }
             DELETE if ttl.is_none() => Change::Delete { key: read_key(cursor)?, if_version },
-            PUT_MANY if if_version.is_none() => {
+            PUT_MANY | BATCH_PART if if_version.is_none() => {
+                let part_of =
+                    if tag == BATCH_PART { Some(cursor.bytes(16)?.try_into().ok()?) } else { None };
                 let entries = read_many(cursor, |cursor| self.entry(cursor))?;
-                Change::PutMany { entries, ttl }
+                Change::PutMany { entries, ttl, part_of }
             }
             TICK if flags == 0 => Change::Tick,
             CHECK if flags == 0 => Change::Check { id: cursor.varint()? },
@@ -346,6 +362,7 @@ pub fn encode_proposal_with<'a>(
     let count = commands.clone().count();
     let mut buffer = Vec::with_capacity(16 + size);
     buffer.push(match rules {
+        EntryRules::Etcd8 => VERSION_IN_ETCD_MODE_8,
         EntryRules::Etcd5 => VERSION_IN_ETCD_MODE_5,
         EntryRules::Etcd => VERSION_IN_ETCD_MODE,
         EntryRules::Version8 => VERSION_WITH_RULES_8,
@@ -388,7 +405,8 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
     let (tag, ttl, if_version) = match &command.change {
         Change::Put { ttl, if_version, .. } => (PUT, *ttl, *if_version),
         Change::Delete { if_version, .. } => (DELETE, None, *if_version),
-        Change::PutMany { ttl, .. } => (PUT_MANY, *ttl, None),
+        Change::PutMany { ttl, part_of: None, .. } => (PUT_MANY, *ttl, None),
+        Change::PutMany { ttl, part_of: Some(_), .. } => (BATCH_PART, *ttl, None),
         Change::Tick => (TICK, None, None),
         Change::Check { .. } => (CHECK, None, None),
         Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => (SUBTAGGED, None, None),
@@ -423,7 +441,8 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
     match &command.change {
         Change::Put { key, value, .. } => put_entry(buffer, key, value),
         Change::Delete { key, .. } => put_slice(buffer, key.as_bytes()),
-        Change::PutMany { entries, .. } => {
+        Change::PutMany { entries, part_of, .. } => {
+            buffer.extend(part_of.iter().flatten());
             put_varint(buffer, entries.len() as u64);
             for (key, value) in entries {
                 put_entry(buffer, key, value);

@@ -183,6 +183,9 @@ pub enum Change {
         entries: Vec<(Key, Value)>,
         /// The time to live of all entries, as in `Put`.
         ttl: Option<TtlSeconds>,
+        /// The fingerprint of the entire batch, if the entries are only this shard's part. It identifies
+        /// a retry whose parts differ after a resharding. Needs cluster version 8.
+        part_of: Option<[u8; 16]>,
     },
     /// Removes many keys. The shard may stop before the end of the list, and the outcome reports
     /// how many keys it processed.
@@ -353,9 +356,9 @@ pub enum Outcome {
     /// The command by itself exceeds the limit on the bytes that one log entry may write; nothing
     /// changed.
     TooLarge,
-    /// The command is a retry of a transaction that was already applied. A retry executes the
-    /// transaction's get operations again, and their results now exceed the size limit.
-    RetryTooLarge,
+    /// The command is a retry of a transaction that was already applied, and the shard has not kept
+    /// the documents that its gets returned.
+    ReadsLost,
     /// The outcome of a lease command.
     Lease(Box<LeaseOutcome>),
     /// The outcome of a command of etcd mode, or of a native write that the mode does not allow.

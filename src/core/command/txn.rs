@@ -214,6 +214,11 @@ impl Txn {
             || operations.any(|operation| matches!(operation, Operation::Update { .. }))
     }
 
+    /// True if either branch has a get operation.
+    pub fn has_gets(&self) -> bool {
+        self.operations.iter().chain(&self.otherwise).any(|it| matches!(it, Operation::Get { .. }))
+    }
+
     /// True if both branches contain only delete and get operations.
     pub fn is_delete(&self) -> bool {
         let frees = |operation: &Operation| {
@@ -261,8 +266,14 @@ impl TxnOutcome {
         }
     }
 
-    /// Returns the outcome without the values that its get operations read. The shard stores this
-    /// form to answer idempotent retries.
+    /// Returns the size of the documents that the gets found, or `None` if no get has run.
+    pub fn found_bytes(&self) -> Option<usize> {
+        let Self::Done { results, .. } = self else { return None };
+        let gets = results.iter().filter(|result| result.is_get());
+        gets.map(OperationResult::found_bytes).reduce(|total, bytes| total + bytes)
+    }
+
+    /// Returns the outcome without the values that its get operations read.
     #[must_use]
     pub fn without_found(mut self) -> Self {
         if let Self::Done { results, .. } = &mut self {

@@ -17,7 +17,7 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | step | tag (1), then as below; `1` prepare, `2` commit, `3` finish, `4` settle, `5` forget |
+//! | step | tag (1), then as below; `1` prepare, `2` commit, `3` finish, `4` settle, `5` forget, `6` commit whose results have the documents of the gets |
 //! | prepare | id (16), age (8), primary shard (varint), commit deadline (8), sub-transaction (see `txn_encoding.rs`) |
 //! | commit | id, age, commit deadline, fingerprint of the entire transaction (16), prepare numbers, sub-transaction, indexes of its conditions (count-prefixed varints), participants' failed conditions (likewise), read budget of each branch (2 varints), both branches |
 //! | prepare numbers | count (varint), each: shard, prepare number (varints) |
@@ -128,6 +128,9 @@ pub struct ParticipantResults {
     /// one for the failure branch. `None` marks an operation that the primary shard has yet to
     /// execute.
     pub lists: [Vec<Option<PreparedResult>>; 2],
+    /// True if `lists` has the documents that the gets returned, for the record of the request id.
+    /// Otherwise each get appears to have found nothing. Needs cluster version 8.
+    pub has_reads: bool,
 }
 
 /// The decision of a committed transaction, as sent to one participant.
@@ -186,6 +189,7 @@ const COMMIT: u8 = 2;
 const FINISH: u8 = 3;
 const SETTLE: u8 = 4;
 const FORGET: u8 = 5;
+const COMMIT_WITH_READS: u8 = 6;
 
 const ABORTED: u8 = 0;
 const OPERATIONS: u8 = 1;
@@ -209,7 +213,10 @@ impl TxnStep {
             Self::Prepare(Prepare { part, .. }) => part.size_bytes(),
             // The participants' results take a few bytes per operation.
             Self::Commit(Commit { part, rest, .. }) => {
-                part.size_bytes() + 16 * rest.lists.iter().map(Vec::len).sum::<usize>()
+                let results = rest.lists.iter().flatten().flatten().flatten();
+                part.size_bytes()
+                    + 16 * rest.lists.iter().map(Vec::len).sum::<usize>()
+                    + results.map(OperationResult::found_bytes).sum::<usize>()
             }
             Self::Finish { .. } | Self::Settle { .. } => 0,
             Self::Forget { ids } => 16 * ids.len(),
@@ -228,7 +235,7 @@ impl TxnStep {
                 part.put(buffer);
             }
             Self::Commit(Commit { id, age, not_after, fingerprint, votes, part, rest }) => {
-                buffer.push(COMMIT);
+                buffer.push(if rest.has_reads { COMMIT_WITH_READS } else { COMMIT });
                 put_id(buffer, *id);
                 buffer.extend_from_slice(&age.to_le_bytes());
                 put_time(buffer, *not_after);
@@ -289,7 +296,7 @@ impl TxnStep {
                 not_after: read_time(cursor)?,
                 part: Txn::read(bytes, cursor)?,
             }),
-            COMMIT => Self::Commit(Commit {
+            COMMIT | COMMIT_WITH_READS => Self::Commit(Commit {
                 id,
                 age: cursor.u64()?,
                 not_after: read_time(cursor)?,
@@ -301,6 +308,7 @@ impl TxnStep {
                     failed: read_positions(cursor)?,
                     room: [cursor.varint()?, cursor.varint()?],
                     lists: [read_list(cursor)?, read_list(cursor)?],
+                    has_reads: tag == COMMIT_WITH_READS,
                 },
             }),
             FINISH => {
@@ -492,12 +500,13 @@ pub(super) mod tests {
     fn rests() -> impl Strategy<Value = ParticipantResults> {
         let list = || vec(prop::option::of(foreseen()), 0..4);
         let positions = || any::<Vec<u32>>();
-        (positions(), positions(), any::<[u64; 2]>(), list(), list()).prop_map(
-            |(conditions, failed, room, operations, otherwise)| ParticipantResults {
+        (positions(), positions(), any::<[u64; 2]>(), list(), list(), any::<bool>()).prop_map(
+            |(conditions, failed, room, operations, otherwise, has_reads)| ParticipantResults {
                 conditions,
                 failed,
                 room,
                 lists: [operations, otherwise],
+                has_reads,
             },
         )
     }

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -92,6 +93,8 @@ impl ReplicaManager {
     /// Opens the replicas that the replica table lists, and removes the remaining files of erased
     /// replicas.
     pub(super) async fn open_held(&self, meta: Option<ReplicaId>) -> Result<()> {
+        self.publish_version();
+
         let is_empty = self.host.table.lock().held().is_empty();
         if is_empty
             && !(self.host.log.groups().is_empty() && self.host.environment.list()?.is_empty())
@@ -183,6 +186,15 @@ impl ReplicaManager {
         Box::pin(self.start_replica(id, replica_id))
     }
 
+    /// Passes the cluster version to the router and the replicas, which build commands and entries.
+    fn publish_version(&self) {
+        let version = self.shard_clocks.rules_version();
+        self.host.settings.cluster_version.store(version, Ordering::Relaxed);
+        for replica in self.host.replicas() {
+            replica.state().set_rules_version(version);
+        }
+    }
+
     async fn start_replica(&self, id: GroupId, replica_id: ReplicaId) -> Result<()> {
         let log = self.host.log.group(id);
         let environment = Arc::clone(&self.host.environment);
@@ -258,10 +270,7 @@ impl ReplicaManager {
             return Ok(());
         }
 
-        let rules_version = self.shard_clocks.rules_version();
-        for replica in self.host.replicas() {
-            replica.state().set_rules_version(rules_version);
-        }
+        self.publish_version();
 
         // Erase even if a creation fails, because it may need the space.
         let created = self.create_wanted(work, &state).await;

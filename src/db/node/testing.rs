@@ -105,6 +105,7 @@ impl TestReplica {
         let log = log.expect("the log opens");
         let settings = Settings {
             cluster: Uuid::nil(),
+            cluster_version: Arc::new(kvstore_core::cluster::Release::this(None).newest.into()),
             node: NodeName::from("n1"),
             election_timeout,
             heartbeat_interval: Duration::from_millis(150),

@@ -41,9 +41,6 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// The error text for writes that a shard temporarily rejects during a split or restore.
 const CLOSED: &str = "the shard is being split or restored";
 
-/// The error message that a client receives for [`Outcome::RetryTooLarge`].
-const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents that the transaction reads have grown too large; do not resend the transaction with another id";
-
 /// The error message for a write that must not be retried (`write_order.rs`).
 const OVERTAKEN: &str = "the node did not retry the write, because the session's next write of the same key may have been applied; send it again only if it should replace that write";
 
@@ -365,9 +362,6 @@ impl QueuedCommands {
                         Err(unknown(quotas::quota_error(&violation).message()))
                     }
                     Some(Outcome::OverQuota(violation)) => Err(quotas::quota_error(&violation)),
-                    Some(Outcome::RetryTooLarge) => {
-                        Err(Error::new(Reason::OutcomeUnknown, RETRY_TOO_LARGE))
-                    }
                     Some(outcome) => Ok(outcome),
                 };
                 caller.answer_with(answer, stages);

@@ -10,6 +10,7 @@ use std::future::Future;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use kvstore_core::cluster::Capability;
 use kvstore_core::command::{Change, Outcome, TtlSeconds};
 use kvstore_core::error::{Cause, Error, Kind, Reason, Result};
 use kvstore_core::types::{Key, RequestId, Value};
@@ -183,6 +184,13 @@ impl Router {
         deadline: Instant,
     ) -> Result<impl Future<Output = Vec<PartResult>> + use<>> {
         let Batch { entries, ttl, request_id } = batch;
+        let is_one_part =
+            slices.count == 1 || slices.is_one_shard(entries.iter().map(|(key, _)| key));
+        let names_batch = !is_one_part
+            && request_id.is_some()
+            && self.has_capability(Capability::CompleteRecords);
+        let part_of = names_batch.then(|| Fingerprint::of_many(&entries, ttl).bytes());
+
         let parts = if slices.count == 1 {
             vec![entries]
         } else {
@@ -194,7 +202,6 @@ impl Router {
         };
 
         // Rejecting one of several parts early would leave the batch's outcome unknown.
-        let is_one_part = parts.iter().filter(|entries| !entries.is_empty()).count() == 1;
         let admission_deadline = is_one_part.then_some(deadline);
 
         let shards = self.shards_of(slices);
@@ -208,7 +215,7 @@ impl Router {
                 continue;
             }
 
-            let change = Change::PutMany { entries, ttl };
+            let change = Change::PutMany { entries, ttl, part_of };
             let command = self.command(change, request_id.clone());
             match shard.route().propose_until(command, admission_deadline) {
                 Ok(ticket) => proposed.push((keys, Ok(ticket))),

@@ -64,7 +64,7 @@ pub(crate) mod watch;
 
 use std::future::Future;
 
-use kvstore_core::cluster::{key_hash, slice_of};
+use kvstore_core::cluster::{Capability, VersionGate as _, key_hash, slice_of};
 use kvstore_core::command::{Attribution, Change, Command, Outcome, TtlSeconds};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::ticket::Ticket;
@@ -107,6 +107,7 @@ use crate::raft::write_order::Turn;
 pub use crate::shard::Freshness;
 use crate::shard::Shard;
 use crate::state_machine::Fingerprint;
+use crate::state_machine::record::RECORDED_READS_BYTES_MAX;
 
 /// Returns the shard that owns `key` when the hash space is divided into `shards` equal slices.
 /// In a cluster with key groups, pass the group of the key.
@@ -216,6 +217,10 @@ impl Router {
     /// Builds a command with this router's attribution.
     fn command(&self, change: Change, request_id: Option<RequestId>) -> Command {
         Command { change, request_id, attribution: self.attribution.clone() }
+    }
+
+    fn has_capability(&self, capability: Capability) -> bool {
+        self.base_route().node_settings().is_some_and(|it| it.has_capability(capability))
     }
 
     /// Records the request id `id`. Fails if this node has seen it with a different write, or if the
@@ -348,6 +353,12 @@ pub fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
             let id = id.map_or_default(RequestId::as_str);
             let message = format!(
                 "the request id {id:?} was used before the shards were merged, and that write may or may not be this one; read the keys, or repeat the write with a new id"
+            );
+            Error::new(Reason::OutcomeUnknown, message)
+        }
+        Outcome::ReadsLost => {
+            let message = format!(
+                "the transaction was applied, but the documents that it read cannot be returned again; a shard keeps them only under a request id, up to {RECORDED_READS_BYTES_MAX} bytes and from cluster version 8; do not resend the transaction with another id"
             );
             Error::new(Reason::OutcomeUnknown, message)
         }

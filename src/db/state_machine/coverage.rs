@@ -7,7 +7,7 @@
 //! | Item | Bytes |
 //! |---|---|
 //! | row | tag `8`, size of the largest part (4), is incomplete (1), the ranges |
-//! | range | first and last hash (8 each), key group segments and delimiter (1 each, or both 0), has a fingerprint (1), fingerprint (16) |
+//! | range | first and last hash (8 each), key group segments and delimiter (1 each, or both 0), kind of fingerprint (1): `0` none, `1` of the range, `2` of the entire batch; fingerprint (16) |
 
 use kvstore_core::cluster::{KeyGroups, ShardLayout, placement_hash};
 use kvstore_core::command::TtlSeconds;
@@ -56,8 +56,10 @@ impl HashRange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct WrittenRange {
     pub(super) hashes: HashRange,
-    /// The fingerprint of the batch's entries in the range, if they are all in this shard.
+    /// The fingerprint of the entire batch if `is_complete`. Otherwise that of the batch's entries in
+    /// the range, if they are all in this shard.
     pub(super) fingerprint: Option<Fingerprint>,
+    pub(super) is_complete: bool,
 }
 
 impl WrittenRange {
@@ -73,7 +75,13 @@ impl WrittenRange {
             hashes.first = hashes.first.max(slice.first);
             hashes.last = hashes.last.min(slice.last);
         }
-        (hashes.first <= hashes.last).then_some(Self { hashes, fingerprint: None })
+        let fingerprint = self.fingerprint.filter(|_| self.is_complete);
+        (hashes.first <= hashes.last).then_some(Self { hashes, fingerprint, ..self })
+    }
+
+    /// True if the range was certainly not written by the batch with the fingerprint `batch`.
+    fn is_of_other_batch(self, batch: Fingerprint) -> bool {
+        self.is_complete && self.fingerprint != Some(batch)
     }
 
     /// Returns the positions of the `keys` that are in the range.
@@ -93,14 +101,15 @@ impl WrittenRange {
             }
         };
 
+        let kind = cursor.u8().filter(|kind| *kind <= 2)?;
         let mut fingerprint = None;
-        if read_flag(cursor)? {
+        if kind > 0 {
             let halves = [cursor.u64()?, cursor.u64()?].map(u64::to_le_bytes);
             fingerprint = Some(Fingerprint(halves.as_flattened().try_into().ok()?));
         }
 
         let hashes = HashRange { first, last, key_groups };
-        (first <= last).then_some(Self { hashes, fingerprint })
+        (first <= last).then_some(Self { hashes, fingerprint, is_complete: kind == 2 })
     }
 }
 
@@ -176,38 +185,58 @@ impl Coverage {
         self
     }
 
-    /// Joins the sorted ranges that touch, at the cost of their fingerprints.
+    /// Joins the sorted ranges that touch, at the cost of their fingerprints unless those identify one
+    /// entire batch.
     fn coalesce(&mut self) {
         self.ranges.dedup_by(|next, kept| {
             let touches = next.hashes.key_groups == kept.hashes.key_groups
                 && next.hashes.first <= kept.hashes.last.saturating_add(1);
             if touches {
                 kept.hashes.last = kept.hashes.last.max(next.hashes.last);
-                kept.fingerprint = None;
+                kept.is_complete &= next.is_complete && next.fingerprint == kept.fingerprint;
+                kept.fingerprint.take_if(|_| !kept.is_complete);
             }
             touches
         });
     }
 
-    /// True if each key is in a written range.
-    pub(super) fn covers<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> bool {
+    /// True if there are ranges, and other batches than `batch` have written all of them.
+    pub(super) fn is_of_other_batches(&self, batch: Fingerprint) -> bool {
+        !self.ranges.is_empty() && self.ranges.iter().all(|range| range.is_of_other_batch(batch))
+    }
+
+    /// True if each key is in a range that `batch` may have written.
+    pub(super) fn covers<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a Key>,
+        batch: Fingerprint,
+    ) -> bool {
         let mut keys = HashedKeys::new(keys);
         let mut is_written = vec![false; keys.keys.len()];
-        for position in self.ranges.iter().flat_map(|range| range.positions(&mut keys)) {
+        let ranges = self.ranges.iter().filter(|range| !range.is_of_other_batch(batch));
+        for position in ranges.flat_map(|range| range.positions(&mut keys)) {
             is_written[position] = true;
         }
         !is_written.contains(&false)
     }
 
     /// Compares the record with `entries`, which must be all entries of a batch in this shard.
-    pub(super) fn compare(&self, entries: &[(Key, Value)], ttl: Option<TtlSeconds>) -> BatchMatch {
+    /// `batch` is the fingerprint of that entire batch.
+    pub(super) fn compare(
+        &self,
+        entries: &[(Key, Value)],
+        ttl: Option<TtlSeconds>,
+        batch: Fingerprint,
+    ) -> BatchMatch {
         let mut keys = HashedKeys::new(entries.iter().map(|(key, _)| key));
         let mut is_written = vec![false; entries.len()];
         let mut differs = false;
         for range in &self.ranges {
             let positions = range.positions(&mut keys);
             let part = positions.iter().map(|position| &entries[*position]);
-            if range.fingerprint.is_some_and(|it| it != Fingerprint::of_entries(part, ttl)) {
+            let expected =
+                || if range.is_complete { batch } else { Fingerprint::of_entries(part, ttl) };
+            if range.fingerprint.is_some_and(|it| it != expected()) {
                 differs = true;
                 continue;
             }
@@ -237,11 +266,11 @@ impl Coverage {
         row.extend_from_slice(&self.largest_part.to_le_bytes());
         row.push(self.is_incomplete.into());
 
-        for WrittenRange { hashes, fingerprint } in &self.ranges {
+        for WrittenRange { hashes, fingerprint, is_complete } in &self.ranges {
             row.extend_from_slice(&hashes.first.to_le_bytes());
             row.extend_from_slice(&hashes.last.to_le_bytes());
             row.extend_from_slice(&encode_rule(hashes.key_groups));
-            row.push(fingerprint.is_some().into());
+            row.push(u8::from(fingerprint.is_some()) + u8::from(*is_complete));
             row.extend(fingerprint.iter().flat_map(|it| it.bytes()));
         }
         row

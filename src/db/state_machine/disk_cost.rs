@@ -53,7 +53,7 @@ pub(crate) fn estimate(command: &Command) -> usize {
 
     let overhead = match &command.change {
         Change::Put { key, ttl, .. } => put(key, ttl.is_some()),
-        Change::PutMany { entries, ttl } => {
+        Change::PutMany { entries, ttl, .. } => {
             entries.iter().map(|(key, _)| put(key, ttl.is_some())).sum()
         }
         Change::DeleteMany { keys, .. } => keys.len() * ROW_BYTES,
@@ -117,11 +117,14 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         Change::Etcd(etcd) => matches!(**etcd, EtcdCommand::Txn { .. }),
         // A backfill copies documents. Trimming and purging must not be rejected.
         Change::KeyHistory(_) => !command.is_delete(),
-        Change::Txn(txn) => rules.is_etcd() || has_rewrite(txn),
+        // The record of a request id copies the documents that the gets return.
+        Change::Txn(txn) => {
+            rules.is_etcd() || has_rewrite(txn) || command.request_id.is_some() && txn.has_gets()
+        }
         Change::TxnStep(step, _) => match &**step {
             // Locking a key that has a TTL rewrites its value.
             TxnStep::Prepare(_) => true,
-            TxnStep::Commit(commit) => has_rewrite(&commit.part),
+            TxnStep::Commit(commit) => has_rewrite(&commit.part) || commit.rest.has_reads,
             TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => false,
         },
         Change::Split(Split::Rows { rows, .. }) | Change::Reshard(Reshard::Rows { rows, .. }) => {

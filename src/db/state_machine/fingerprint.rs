@@ -30,7 +30,7 @@ const RAW: u8 = 2;
 
 /// The hash of a change, stored with its request id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fingerprint(pub(super) [u8; FINGERPRINT_BYTES]);
+pub struct Fingerprint(pub(super) [u8; FINGERPRINT_BYTES]);
 
 impl Fingerprint {
     /// The fingerprint of `change`.
@@ -42,7 +42,8 @@ impl Fingerprint {
             Change::Delete { key, if_version } => {
                 (DELETE, xxh3_128(key.as_bytes()), None, *if_version)
             }
-            Change::PutMany { entries, ttl } => return Self::of_many(entries, *ttl),
+            Change::PutMany { part_of: Some(batch), .. } => return Self(*batch),
+            Change::PutMany { entries, ttl, .. } => return Self::of_many(entries, *ttl),
             Change::Tick | Change::Check { .. } => (TICK, 0, None, None),
             // Split steps need no content hash, because their attempt number and batch sequence
             // number identify a retry.
@@ -72,8 +73,8 @@ impl Fingerprint {
         Self::new(kind, content, ttl, if_version)
     }
 
-    /// The raw bytes, which the commit step of a cross-shard transaction carries.
-    pub(crate) const fn bytes(self) -> [u8; FINGERPRINT_BYTES] {
+    /// The raw bytes, which a Commit step and the part of a batch carry.
+    pub const fn bytes(self) -> [u8; FINGERPRINT_BYTES] {
         self.0
     }
 
@@ -88,7 +89,7 @@ impl Fingerprint {
     }
 
     /// The fingerprint of [`Change::PutMany`].
-    pub(crate) fn of_many(entries: &[(Key, Value)], ttl: Option<TtlSeconds>) -> Self {
+    pub fn of_many(entries: &[(Key, Value)], ttl: Option<TtlSeconds>) -> Self {
         Self::of_entries(entries.iter(), ttl)
     }
 
@@ -154,7 +155,7 @@ mod tests {
 
     fn put_many(entries: &[(&str, &'static str)], ttl: u32) -> Change {
         let entries = entries.iter().map(|(name, value)| (key(name), json(value)));
-        Change::PutMany { entries: entries.collect(), ttl: TtlSeconds::new(ttl) }
+        Change::PutMany { entries: entries.collect(), ttl: TtlSeconds::new(ttl), part_of: None }
     }
 
     #[test]

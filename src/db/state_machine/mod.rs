@@ -68,7 +68,7 @@ pub(crate) use self::entry_limit::write_too_large;
 use self::etcd::RevisionWriter;
 pub use self::events::{Event, EventKind, decode_events};
 pub(crate) use self::events::{changed_keys, is_resync_marker};
-pub(crate) use self::fingerprint::Fingerprint;
+pub use self::fingerprint::Fingerprint;
 pub(crate) use self::held_expiry::expired_rows;
 use self::indexes::IndexWork;
 use self::key_history::HistoryWork;
@@ -376,7 +376,7 @@ impl<'a> CommandBatch<'a> {
                 }
                 Ok(Outcome::Delete { deleted: self.delete_if_there(key)? })
             }
-            Change::PutMany { entries, ttl } => {
+            Change::PutMany { entries, ttl, .. } => {
                 if let Some(rejection) = self.batch_over_quota(entries)? {
                     return Ok(rejection);
                 }

@@ -22,7 +22,8 @@
 //! (1); `3` put many, count (4); `4` mismatch, expected and actual version (8 each); `5`
 //! transaction, its outcome (slice) without the documents that it read; `6` delete many, keys
 //! processed and keys deleted (4 each), newest version to delete (8); `7` lease grant, id (8);
-//! `8` a merged record, see `coverage.rs`.
+//! `8` a merged record, see `coverage.rs`. From cluster version 8, the flag `80` in the tags `3` and
+//! `5` marks a complete record; see [`RecordedOutcome::is_complete`].
 //!
 //! Numbers are little-endian, and tags are never renumbered. Older request rows lack the
 //! fingerprint or the key hash, and the request rows of batch puts have no key hash. The engine
@@ -31,7 +32,7 @@
 use bytes::Bytes;
 use kvstore_core::cluster::key_hash;
 use kvstore_core::command::etcd::{Record, RecordMeta};
-use kvstore_core::command::{Change, LeaseOutcome, Outcome, Txn, TxnOutcome};
+use kvstore_core::command::{Change, EntryRules, LeaseOutcome, Outcome, Txn, TxnOutcome, TxnStep};
 use kvstore_core::types::{Key, LeaseId, RequestId, Value, Version};
 use kvstore_storage::engine::{APPEND_ONLY_PREFIX, RESERVED_PREFIX};
 use kvstore_storage::util::coding::{Cursor, put_slice};
@@ -76,6 +77,12 @@ const OUTCOME_MISMATCH: u8 = 4;
 const OUTCOME_TXN: u8 = 5;
 const OUTCOME_DELETE_MANY: u8 = 6;
 const OUTCOME_GRANT: u8 = 7;
+/// A flag in the outcome tag: the record is complete.
+const COMPLETE: u8 = 0x80;
+
+/// The largest size of a transaction's gets that its record keeps, because records stay on disk for ten
+/// minutes. Changing it needs a new cluster version.
+pub(crate) const RECORDED_READS_BYTES_MAX: usize = 64 << 10;
 
 /// Size of a key hash in bytes.
 const KEY_HASH_BYTES: usize = 8;
@@ -271,11 +278,14 @@ pub(crate) struct RecordedOutcome {
     /// The hash of the written key, which a resharding uses to choose the target for this row.
     /// `None` for a batch put, and in rows written by older releases.
     pub(crate) key_hash: Option<u64>,
+    /// For a transaction, true if `outcome` has the documents that the gets returned. For a batch put,
+    /// true if `fingerprint` is that of the entire batch, even if this shard stored only a part.
+    pub(crate) is_complete: bool,
 }
 
 impl RecordedOutcome {
-    /// Creates a record stating that `change` resulted in `outcome`.
-    pub(crate) fn new(outcome: Outcome, change: &Change) -> Self {
+    /// Creates a record stating that `change` resulted in `outcome`, in an entry with `rules`.
+    pub(crate) fn new(outcome: Outcome, change: &Change, rules: EntryRules) -> Self {
         let key_hash = match change {
             Change::Put { key, .. } | Change::Delete { key, .. } => Some(key_hash(key.as_bytes())),
             Change::PutMany { .. }
@@ -293,7 +303,8 @@ impl RecordedOutcome {
             | Change::Reshard(_)
             | Change::History(_) => None,
         };
-        Self { outcome, fingerprint: Some(Fingerprint::of(change)), key_hash }
+        let is_complete = is_complete(&outcome, change, rules);
+        Self { outcome, fingerprint: Some(Fingerprint::of(change)), key_hash, is_complete }
     }
 
     /// Returns true if `change` is a retry of the write whose outcome this record stores. If the
@@ -303,15 +314,24 @@ impl RecordedOutcome {
         match (change, &self.outcome) {
             // The batch put first ran as a cross-shard transaction, and a resharding or restore has
             // since put all of its keys into one shard.
-            (Change::PutMany { entries, ttl }, Outcome::Txn(_)) => {
+            (Change::PutMany { entries, ttl, .. }, Outcome::Txn(_)) => {
                 fingerprint == Fingerprint::of_txn(&Txn::of_batch(entries.clone(), *ttl))
+            }
+            // The first attempt may precede cluster version 8, and have only the part's fingerprint.
+            (Change::PutMany { entries, ttl, part_of: Some(batch) }, _) => {
+                fingerprint.bytes() == *batch || fingerprint == Fingerprint::of_many(entries, *ttl)
             }
             _ => fingerprint == Fingerprint::of(change),
         }
     }
 
-    /// Returns true if the row belongs to a batch put whose keys a split has distributed over
-    /// several shards.
+    /// True if a transaction has run gets, whose documents the record lacks.
+    pub(super) fn has_lost_reads(&self) -> bool {
+        !self.is_complete && matches!(&self.outcome, Outcome::Txn(it) if it.found_bytes().is_some())
+    }
+
+    /// Returns true if the row is the incomplete record of a batch put whose keys a split has
+    /// distributed over several shards.
     pub(crate) const fn is_of_split_batch(&self) -> bool {
         self.fingerprint.is_none() && matches!(self.outcome, Outcome::PutMany { .. })
     }
@@ -347,7 +367,11 @@ impl RecordedOutcome {
             }
             Outcome::Txn(outcome) => {
                 let mut bytes = Vec::new();
-                outcome.as_ref().clone().without_found().put(&mut bytes);
+                if self.is_complete {
+                    outcome.put(&mut bytes);
+                } else {
+                    outcome.as_ref().clone().without_found().put(&mut bytes);
+                }
                 let mut tagged = vec![OUTCOME_TXN];
                 put_slice(&mut tagged, &bytes);
                 row.extend(&tagged);
@@ -365,7 +389,7 @@ impl RecordedOutcome {
             | Outcome::TxnStep(_)
             | Outcome::Deferred
             | Outcome::TooLarge
-            | Outcome::RetryTooLarge
+            | Outcome::ReadsLost
             | Outcome::RetryInDoubt
             | Outcome::Draining
             | Outcome::Reconciled { .. }
@@ -377,6 +401,9 @@ impl RecordedOutcome {
             | Outcome::Locked => return None,
         }
 
+        if self.is_complete {
+            row[0] |= COMPLETE;
+        }
         if let Some(Fingerprint(bytes)) = &self.fingerprint {
             row.extend(bytes);
             if let Some(hash) = self.key_hash {
@@ -389,10 +416,18 @@ impl RecordedOutcome {
     /// Decodes a request row. Returns `None` if it is malformed.
     pub(crate) fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
-        let outcome = match cursor.u8()? {
+        let tag = cursor.u8()?;
+        let is_complete = tag & COMPLETE != 0;
+        let outcome = match tag & !COMPLETE {
+            OUTCOME_PUT_MANY => Outcome::PutMany { count: cursor.u32()? },
+            OUTCOME_TXN => {
+                let mut outcome = Cursor::new(cursor.slice()?);
+                let read = TxnOutcome::read(&mut outcome)?;
+                Outcome::Txn(outcome.is_empty().then(|| Box::new(read))?)
+            }
+            _ if is_complete => return None,
             OUTCOME_PUT => Outcome::Put { version: Version(cursor.u64()?) },
             OUTCOME_DELETE => Outcome::Delete { deleted: cursor.u8()? != 0 },
-            OUTCOME_PUT_MANY => Outcome::PutMany { count: cursor.u32()? },
             OUTCOME_MISMATCH => Outcome::Mismatch {
                 expected: Version(cursor.u64()?),
                 actual: Version(cursor.u64()?),
@@ -404,11 +439,6 @@ impl RecordedOutcome {
             },
             OUTCOME_GRANT => {
                 Outcome::Lease(Box::new(LeaseOutcome::Granted(LeaseId::new(cursor.u64()?)?)))
-            }
-            OUTCOME_TXN => {
-                let mut outcome = Cursor::new(cursor.slice()?);
-                let read = TxnOutcome::read(&mut outcome)?;
-                Outcome::Txn(outcome.is_empty().then(|| Box::new(read))?)
             }
             _ => return None,
         };
@@ -422,7 +452,25 @@ impl RecordedOutcome {
                 (Some(Fingerprint(*bytes)), Some(u64::from_le_bytes(hash.try_into().ok()?)))
             }
         };
-        Some(Self { outcome, fingerprint, key_hash })
+        let record = Self { outcome, fingerprint, key_hash, is_complete };
+        (fingerprint.is_some() || !is_complete).then_some(record)
+    }
+}
+
+/// Computes [`RecordedOutcome::is_complete`]. A command of cluster version 8 proves that version even if
+/// the leader has not learned it yet.
+fn is_complete(outcome: &Outcome, change: &Change, rules: EntryRules) -> bool {
+    let fits =
+        |txn: &TxnOutcome| txn.found_bytes().is_some_and(|it| it <= RECORDED_READS_BYTES_MAX);
+    match (change, outcome) {
+        (Change::PutMany { part_of, .. }, Outcome::PutMany { .. }) => {
+            part_of.is_some() || rules.has_complete_records()
+        }
+        (Change::Txn(_), Outcome::Txn(txn)) => rules.has_complete_records() && fits(txn),
+        (Change::TxnStep(step, _), Outcome::Txn(txn)) => {
+            matches!(&**step, TxnStep::Commit(commit) if commit.rest.has_reads) && fits(txn)
+        }
+        _ => false,
     }
 }
 
@@ -477,7 +525,7 @@ mod tests {
                 results: vec![OperationResult::Put(Version(8)), OperationResult::Get(None)],
             })),
         ] {
-            let answered = RecordedOutcome::new(outcome, &change);
+            let answered = RecordedOutcome::new(outcome, &change, EntryRules::Version7);
             let row = answered.encode().expect("leaves a row");
             let of_batch = RecordedOutcome { key_hash: None, ..answered.clone() };
             let older = RecordedOutcome { fingerprint: None, ..of_batch.clone() };
@@ -495,6 +543,7 @@ mod tests {
             }
             assert_eq!(RecordedOutcome::decode(&[&row[..], b"0"].concat()), None);
         }
-        assert_eq!(RecordedOutcome::new(Outcome::Done, &Change::Tick).encode(), None);
+        let tick = RecordedOutcome::new(Outcome::Done, &Change::Tick, EntryRules::Version8);
+        assert_eq!(tick.encode(), None);
     }
 }

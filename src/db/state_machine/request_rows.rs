@@ -2,7 +2,7 @@
 //! their formats.
 
 use bytes::Bytes;
-use kvstore_core::command::{CopiedRow, Outcome};
+use kvstore_core::command::{Change, CopiedRow, Outcome};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::{REQUEST_ID_KEPT, RequestId};
 use kvstore_storage::engine::KeyRange;
@@ -67,6 +67,15 @@ pub fn restored(id: &str, result: Bytes, lives_ms: u64) -> Option<CopiedRow> {
     Some(CopiedRow { key, value: Some(result), lives_ms: Some(lives_ms) })
 }
 
+/// True if the value of a request row is in a format that cluster version 7 cannot read.
+pub fn needs_version_8(value: &[u8]) -> bool {
+    match RequestRecord::decode(value) {
+        Some(RequestRecord::Outcome(recorded)) => recorded.is_complete,
+        Some(RequestRecord::Merged(coverage)) => coverage.ranges.iter().any(|it| it.is_complete),
+        None => false,
+    }
+}
+
 /// True if `row` is a request row for a merged shard. The target combines it with the stored row.
 pub fn is_merged(row: &CopiedRow) -> bool {
     row.key.starts_with(&REQUEST) && row.value.as_deref().is_some_and(Coverage::is_encoded_in)
@@ -78,7 +87,8 @@ impl CommandBatch<'_> {
     }
 
     /// Records an outcome under its request id, for idempotent retries.
-    pub(super) fn record_outcome(&mut self, id: &RequestId, recorded: RecordedOutcome) {
+    pub(super) fn record_outcome(&mut self, id: &RequestId, change: &Change, outcome: Outcome) {
+        let recorded = RecordedOutcome::new(outcome, change, self.rules);
         let expires_at = self.clock.saturating_add(REQUEST_ID_KEPT);
         self.put_request_row(request_key(id), RequestRecord::Outcome(recorded), expires_at);
     }

@@ -8,8 +8,9 @@
 //! | any other request id | each target that takes over keys of the source. These include a transaction's new primary shard, which owns its lowest key hash |
 //! | locks, decisions, metadata and derived rows | none |
 //!
-//! The record of a batch put covers the source's slice. A target within that slice receives it without
-//! the fingerprint, because a retry arrives in smaller parts. Any other target receives a [`Coverage`].
+//! The record of a batch put covers the source's slice. A target within that slice receives the record,
+//! and any other target a [`Coverage`]. A record from before cluster version 8 may have the fingerprint
+//! of only a part, which is dropped if a retry would arrive in smaller parts.
 
 use std::ops::RangeInclusive;
 
@@ -143,16 +144,18 @@ impl RowRouter {
 
         let is_of_batch = recorded.key_hash.is_none()
             && !matches!(recorded.outcome, Outcome::Txn(_) | Outcome::Lease(_));
-        let omits_fingerprint = is_divided && is_of_batch && recorded.fingerprint.is_some();
+        let is_unverifiable = is_divided && !recorded.is_complete;
+        let omits_fingerprint = is_unverifiable && is_of_batch && recorded.fingerprint.is_some();
         let weight = original.len() - if omits_fingerprint { FINGERPRINT_BYTES } else { 0 };
 
         let Outcome::PutMany { count } = recorded.outcome else {
             return RoutedRequest { target, value: original.clone(), weight };
         };
-        let value = if is_divided || injected_bugs::is(Bug::MergedBatchWithoutFingerprint) {
+        let value = if is_unverifiable || injected_bugs::is(Bug::MergedBatchWithoutFingerprint) {
             encode(Outcome::PutMany { count }, None)
         } else if is_merged {
-            let written = WrittenRange { hashes: self.source, fingerprint: recorded.fingerprint };
+            let &RecordedOutcome { fingerprint, is_complete, .. } = recorded;
+            let written = WrittenRange { hashes: self.source, fingerprint, is_complete };
             let ranges = written.within(slice).into_iter().collect();
             Coverage { ranges, largest_part: count, is_incomplete: false }.encode().into()
         } else {
@@ -169,7 +172,7 @@ impl RowRouter {
 }
 
 fn encode(outcome: Outcome, fingerprint: Option<Fingerprint>) -> Bytes {
-    let row = RecordedOutcome { outcome, fingerprint, key_hash: None }.encode();
+    let row = RecordedOutcome { outcome, fingerprint, key_hash: None, is_complete: false }.encode();
     Bytes::copy_from_slice(&row.expect("batches and transactions are recorded"))
 }
 

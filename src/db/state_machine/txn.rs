@@ -17,9 +17,8 @@ use super::quotas::check_balances;
 use super::update::json_of;
 use super::{CommandBatch, Lifetime, PendingRow, record};
 
-/// The get operations of a retried transaction may return this many bytes, even if the
-/// transaction's own limit is lower. The value exceeds the default page size, so that a retry does
-/// not fail just because a document has grown a little since the first attempt.
+/// The gets of a retried transaction may read this many bytes, even if its own limit is lower.
+/// Changing it needs a new cluster version.
 const RETRY_FOUND_BYTES: u64 = 16 << 20;
 
 /// A live document, including the effects of earlier commands in the batch.
@@ -116,17 +115,8 @@ impl CommandBatch<'_> {
         Ok(Outcome::Txn(Box::new(TxnOutcome::Done { succeeded, failed, results })))
     }
 
-    /// Returns the result of an idempotent retry of `txn`. `outcome` is the recorded result of the
-    /// first attempt. [`Self::read_again`] executes the get operations again.
-    pub(super) fn repeat(&self, txn: &Txn, outcome: TxnOutcome) -> Result<Option<TxnOutcome>> {
-        let operations = if outcome.succeeded() { &txn.operations } else { &txn.otherwise };
-        self.read_again(operations.iter().map(Some), txn.found_bytes_max, outcome)
-    }
-
-    /// Executes a retried transaction's get operations again and adds their results to `outcome`,
-    /// because the recorded outcome omits the documents. `operations` yields `None` for operations
-    /// of other shards. Returns `None` if the total size of the documents now exceeds both
-    /// `found_bytes_max` and `RETRY_FOUND_BYTES`.
+    /// Executes a retried transaction's gets again, and puts their results into `outcome`. Returns
+    /// `None` if the documents exceed both `found_bytes_max` and [`RETRY_FOUND_BYTES`].
     pub(super) fn read_again<'t>(
         &self,
         operations: impl Iterator<Item = Option<&'t Operation>>,

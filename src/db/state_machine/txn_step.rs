@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore_core::command::{
-    Change, Command, Commit, CommitDecision, DetailedStep, EntryRules, OperationResult, Outcome,
-    Prepare, PrepareNumbers, QuotaFindings, QuotaViolation, TxnId, TxnOutcome, TxnStep,
+    Change, Command, Commit, CommitDecision, DetailedStep, EntryRules, Operation, OperationResult,
+    Outcome, Prepare, PrepareNumbers, QuotaFindings, QuotaViolation, TxnId, TxnOutcome, TxnStep,
     TxnStepResult,
 };
 use kvstore_core::error::Result;
@@ -79,13 +79,16 @@ impl CommandBatch<'_> {
         Ok(false)
     }
 
-    /// Returns true if the retry of a transaction with the `recorded` outcome must wait for a lock.
-    /// A retry repeats the gets, and a locked document may be older than a committed transaction.
-    pub(super) fn is_reread_locked(&self, change: &Change, recorded: &Outcome) -> Result<bool> {
-        let Outcome::Txn(outcome) = recorded else { return Ok(false) };
-        let TxnOutcome::Done { results, .. } = &**outcome else { return Ok(false) };
-        let has_gets = results.iter().any(OperationResult::is_get);
-        Ok(self.rules >= EntryRules::Version4 && has_gets && self.is_locked(change)?)
+    /// Returns true if a retry with the `recorded` outcome must wait for a lock, because it runs its
+    /// gets again; see [`Self::repeat_txn`].
+    pub(super) fn is_reread_locked(
+        &self,
+        change: &Change,
+        recorded: &RecordedOutcome,
+    ) -> Result<bool> {
+        Ok(self.rules >= EntryRules::Version4
+            && recorded.has_lost_reads()
+            && self.is_locked(change)?)
     }
 
     /// Returns true if a cross-shard transaction has locked `key`.
@@ -352,8 +355,14 @@ impl CommandBatch<'_> {
         if let Some(row) = self.row(&decision_key(commit.id))? {
             return Ok(match Decision::read(&row)? {
                 // A retry: the coordinator did not receive the first response.
-                Some(decision) => {
-                    self.repeat_commit(commit, true, decision.outcome, decision.time)?
+                Some(Decision { outcome, time, .. }) => {
+                    // The coordinator still has the documents that the participants read.
+                    let is_lost = primary_branch(commit, outcome.succeeded())
+                        .any(|it| matches!(it, Some(Operation::Get { .. })));
+                    self.repeat_commit(commit, outcome, is_lost)?
+                        .map_or(Outcome::ReadsLost, |outcome| {
+                            dated(TxnStepResult::Answered { committed: true, outcome }, time)
+                        })
                 }
                 None => answered(TxnStepResult::Over),
             });
@@ -384,13 +393,17 @@ impl CommandBatch<'_> {
             if !earlier.is_of(&command.change) {
                 return Ok(Outcome::RequestIdReused);
             }
-            if self.is_reread_locked(&command.change, &earlier.outcome)? {
+            if self.is_reread_locked(&command.change, &earlier)? {
                 return Ok(Outcome::Locked);
             }
-            return Ok(match earlier.outcome {
-                Outcome::Txn(outcome) => self.repeat_commit(commit, false, *outcome, None)?,
-                other => other,
-            });
+
+            let is_lost = earlier.has_lost_reads();
+            let Outcome::Txn(outcome) = earlier.outcome else { return Ok(earlier.outcome) };
+            return Ok(self
+                .repeat_commit(commit, *outcome, is_lost)?
+                .map_or(Outcome::ReadsLost, |outcome| {
+                    answered(TxnStepResult::Answered { committed: false, outcome })
+                }));
         }
 
         if self.is_locked(&command.change)? {
@@ -418,8 +431,7 @@ impl CommandBatch<'_> {
         }
 
         if let Some(id) = &command.request_id {
-            let outcome = Outcome::Txn(Box::new(outcome.clone()));
-            self.record_outcome(id, RecordedOutcome::new(outcome, &command.change));
+            self.record_outcome(id, &command.change, Outcome::Txn(Box::new(outcome.clone())));
         }
         Ok(dated(TxnStepResult::Answered { committed, outcome }, time))
     }
@@ -490,26 +502,15 @@ impl CommandBatch<'_> {
         Ok(Ok(TxnOutcome::Done { succeeded, failed, results }))
     }
 
-    /// Responds to a retried commit, given the `outcome` of the first attempt. The primary shard's
-    /// get operations are executed again. `committed` is true if the first attempt had the same
-    /// transaction id, and false if it only had the same request id.
+    /// As [`Self::repeat_txn`], for a retried Commit.
     fn repeat_commit(
         &self,
         commit: &Commit,
-        committed: bool,
         outcome: TxnOutcome,
-        time: Option<Timestamp>,
-    ) -> Result<Outcome> {
-        let part = &commit.part;
-        let succeeded = outcome.succeeded();
-        let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
-        let list = commit.rest.lists[usize::from(!succeeded)].iter();
-        let operations = list.map(|other| if other.is_none() { own.next() } else { None });
-
-        Ok(match self.read_again(operations, part.found_bytes_max, outcome)? {
-            Some(outcome) => dated(TxnStepResult::Answered { committed, outcome }, time),
-            None => Outcome::RetryTooLarge,
-        })
+        is_lost: bool,
+    ) -> Result<Option<TxnOutcome>> {
+        let operations = primary_branch(commit, outcome.succeeded());
+        self.repeat_txn(operations, commit.part.found_bytes_max, outcome, is_lost)
     }
 
     fn settle_txn(&mut self, id: TxnId, not_after: Timestamp) -> Result<Outcome> {
@@ -621,6 +622,13 @@ impl CommandBatch<'_> {
         self.retain(&key, 0);
         self.rows.insert(key, None);
     }
+}
+
+/// Returns the operations of a branch, with `None` in place of those of the participants.
+fn primary_branch(commit: &Commit, succeeded: bool) -> impl Iterator<Item = Option<&Operation>> {
+    let mut own = if succeeded { &commit.part.operations } else { &commit.part.otherwise }.iter();
+    let results = commit.rest.lists[usize::from(!succeeded)].iter();
+    results.map(move |result| if result.is_none() { own.next() } else { None })
 }
 
 fn answered(answer: TxnStepResult) -> Outcome {

@@ -68,6 +68,12 @@ fn rejected_batch_retry_after_the_split_is_found() {
 
 #[test]
 #[ignore = "long"]
+fn retry_that_reads_again_is_found() {
+    assert_found(Bug::RereadAfterCommit, UntilSplit, 1, &["a job is lost"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn key_that_reappears_after_the_split_is_found() {
     assert_found_by(Bug::RelativeExpiryAtSplit, run_late_steps, 0, &["reappeared"]);
 }

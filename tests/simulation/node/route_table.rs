@@ -167,7 +167,7 @@ fn node_that_misses_switches_redirects_and_erases_its_old_layouts() {
 
             for group in [GroupId(0), GroupId(first.first)] {
                 let entries = vec![(access::key("k"), access::value(1, 0))];
-                let part = Change::PutMany { entries, ttl: None };
+                let part = Change::PutMany { entries, ttl: None, part_of: None };
                 cluster.propose(2, group, part.clone(), None, PATIENCE).await.expect("redirected");
 
                 let with_id = cluster.propose(2, group, part, Some("batch"), PATIENCE).await;

@@ -135,7 +135,7 @@ fn snapshot_read_never_returns_half_a_batch() {
 fn retried_batch_returns_its_first_result() {
     holds_unless(Bug::BatchRetryAfterSplit, async |race| {
         race.put_all(0, "k", "1", Some("first")).await.expect("stored");
-        race.put_all(0, "k", "2", None).await.expect("stored");
+        race.put_all(0, "k", "2", Some("second")).await.expect("stored");
         race.split_during(wait("the shard is split", || race.is_split())).await;
         // Retry on node 0, whose router has cached the request id, and on node 1, whose router has
         // not.
@@ -146,6 +146,8 @@ fn retried_batch_returns_its_first_result() {
             }
         }
         assert_eq!(race.values(0, "k").await, ["2".to_owned()].into());
+        let other_batch = race.put_all(2, "k", "3", Some("second")).await;
+        assert_eq!(other_batch.map_err(|error| error.reason()), Err(Reason::InvalidRequestId));
         let other =
             keys("k").into_iter().map(|key| kvstore_core::command::Operation::Delete { key });
         let other = harness::always(other.collect());

@@ -157,23 +157,35 @@ async fn quota_rejects_only_the_branch_that_runs_and_no_retry() {
 async fn retried_cross_shard_transaction_is_applied_once() {
     let mut bench = Bench::new(SHARDS);
     let [a, b, _] = &bench.keys();
-    let count = || txn(vec![], vec![add(a, 1), add(b, 1), get(b)], vec![]);
+    let count = || txn(vec![], vec![add(a, 1), add(b, 1), get(a), get(b)], vec![]);
     let first = bench.transact_as("x", count()).await.expect("it is done");
     for _ in 0..2 {
-        let again = bench.transact_as("x", count()).await.expect("it is a retry");
-        let (TxnOutcome::Done { results: first, .. }, TxnOutcome::Done { results, .. }) =
-            (&first, &again)
-        else {
-            panic!("{again:?}")
-        };
-        assert_eq!(results[..2], first[..2]);
-        assert!(matches!(&results[2], OperationResult::Get(Some(_))), "gets are read again");
+        assert_eq!(bench.transact_as("x", count()).await.expect("it is a retry"), first);
         bench.restart_router();
     }
     let other = txn(vec![], vec![add(a, 2), add(b, 1)], vec![]);
     let refused = bench.transact_as("x", other).await.expect_err("the id is taken");
     assert_eq!(refused.reason(), Reason::InvalidRequestId);
     assert_eq!(bench.text_of(a).await.as_deref(), Some("1"));
+}
+
+#[tokio::test]
+async fn retry_returns_the_documents_that_fit_into_the_record_and_otherwise_fails() {
+    let bench = Bench::new(SHARDS);
+    let [a, b, _] = &bench.keys();
+    for (id, bytes) in [("small", 32 << 10), ("large", (32 << 10) + 1)] {
+        let job = format!("\"{}\"", "x".repeat(bytes - 2));
+        bench.transact(txn(vec![], vec![put_text(a, &job), put_text(b, &job)], vec![])).await;
+
+        let delete = |key: &Key| Operation::Delete { key: key.clone() };
+        let operations = vec![get(a), get(b), delete(a), delete(b)];
+        let take = Txn { operations, found_bytes_max: 1 << 20, ..Txn::default() };
+        let first = bench.transact_as(id, take.clone()).await.expect("it is done");
+        assert_eq!(first.found_bytes(), Some(2 * bytes));
+
+        let retry = bench.transact_as(id, take).await.map_err(|error| error.reason());
+        assert_eq!(retry, if id == "small" { Ok(first) } else { Err(Reason::OutcomeUnknown) });
+    }
 }
 
 /// Transactions that lock the same keys in different orders all complete without deadlock.

@@ -32,7 +32,7 @@ const OUTCOME_TXN_STEP: u8 = 10;
 const OUTCOME_LOCKED: u8 = 11;
 const OUTCOME_DEFERRED: u8 = 13;
 const OUTCOME_TOO_LARGE: u8 = 14;
-const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
+const OUTCOME_READS_LOST: u8 = 15;
 const OUTCOME_SUBTAGGED: u8 = 16;
 const OUTCOME_DRAINING: u8 = 17;
 const OUTCOME_RETRY_IN_DOUBT: u8 = 18;
@@ -98,7 +98,7 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
             Outcome::Locked => buffer.push(OUTCOME_LOCKED),
             Outcome::Deferred => buffer.push(OUTCOME_DEFERRED),
             Outcome::TooLarge => buffer.push(OUTCOME_TOO_LARGE),
-            Outcome::RetryTooLarge => buffer.push(OUTCOME_RETRY_TOO_LARGE),
+            Outcome::ReadsLost => buffer.push(OUTCOME_READS_LOST),
             Outcome::Draining => buffer.push(OUTCOME_DRAINING),
             Outcome::RetryInDoubt => buffer.push(OUTCOME_RETRY_IN_DOUBT),
             Outcome::Reconciled { done } => {
@@ -181,7 +181,7 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_LOCKED => Outcome::Locked,
         OUTCOME_DEFERRED => Outcome::Deferred,
         OUTCOME_TOO_LARGE => Outcome::TooLarge,
-        OUTCOME_RETRY_TOO_LARGE => Outcome::RetryTooLarge,
+        OUTCOME_READS_LOST => Outcome::ReadsLost,
         OUTCOME_DRAINING => Outcome::Draining,
         OUTCOME_RETRY_IN_DOUBT => Outcome::RetryInDoubt,
         OUTCOME_RECONCILED => Outcome::Reconciled { done: u32::try_from(cursor.varint()?).ok()? },

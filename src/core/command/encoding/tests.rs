@@ -57,8 +57,8 @@ fn commands() -> impl Strategy<Value = Command> {
             Change::Put { key, value, ttl, if_version }
         }),
         (keys(), version()).prop_map(|(key, if_version)| Change::Delete { key, if_version }),
-        (proptest::collection::vec((keys(), values()), 0..4), ttl())
-            .prop_map(|(entries, ttl)| Change::PutMany { entries, ttl }),
+        (proptest::collection::vec((keys(), values()), 0..4), ttl(), any::<Option<[u8; 16]>>())
+            .prop_map(|(entries, ttl, part_of)| Change::PutMany { entries, ttl, part_of }),
         (proptest::collection::vec(keys(), 0..4), version())
             .prop_map(|(keys, upto)| Change::DeleteMany { keys, upto }),
         transactions().prop_map(|txn| Change::Txn(Box::new(txn))),
@@ -151,7 +151,7 @@ fn outcomes_round_trip() {
         Outcome::Delete { deleted: true },
         Outcome::Deferred,
         Outcome::TooLarge,
-        Outcome::RetryTooLarge,
+        Outcome::ReadsLost,
         Outcome::PutMany { count: 10_000 },
         Outcome::Done,
         Outcome::Mismatch { expected: Version(1), actual: Version::ABSENT },

@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvstore_core::cluster::VersionGate;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::telemetry::ReplicaMetrics;
 use kvstore_net::peers::transport::{Lane, Transport};
@@ -31,6 +33,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(10);
 pub struct Settings {
     /// The cluster id.
     pub cluster: Uuid,
+    /// The cluster version that new commands may use. The node keeps it current.
+    pub cluster_version: Arc<AtomicU32>,
     /// The name of this node.
     pub node: NodeName,
     /// Maximum time without contact from the leader before an election starts. Also the length of
@@ -67,6 +71,12 @@ pub struct Settings {
     pub outbox: PathBuf,
     /// The file system that holds `outbox`.
     pub fs: Arc<dyn FileSystem>,
+}
+
+impl VersionGate for Settings {
+    fn active_version(&self) -> Option<u32> {
+        Some(self.cluster_version.load(Ordering::Relaxed))
+    }
 }
 
 impl Settings {

@@ -21,7 +21,7 @@
 //! | a key is locked, or a Prepare gets no response | the attempt aborts and retries under a new id. It keeps its age (wait-die), so it cannot starve |
 //! | Commit was not sent | the transaction is definitely not applied |
 //! | Commit gets no response | Commit is resent, and the primary applies it only once. The coordinator aborts only after the primary has confirmed that it will never commit |
-//! | a resent Commit has gets on the primary | the client gets OUTCOME_UNKNOWN. The decision does not store what was read, so the primary could only return later values than the participants did |
+//! | a resent Commit has gets on the primary | the client gets OUTCOME_UNKNOWN, because the decision does not store what was read. The client's retry gets the record of its request id, which does |
 //! | a participant is draining for a resharding | the attempt aborts, so that its other locks do not delay the switch, and retries until the deadline |
 //! | the layout switches | the next attempt uses the new layout. If a Commit had no response, the client gets OUTCOME_UNKNOWN, because decisions are not copied |
 //! | the coordinator dies | the participants' leaders query the primary (`orphans.rs`) |
@@ -34,6 +34,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kvstore_core::cluster::Capability;
 use kvstore_core::command::{
     Attribution, Change, Command, Commit, DetailedStep, Operation, Outcome, Prepare, PrepareNumber,
     PrepareNumbers, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
@@ -181,7 +182,10 @@ impl Coordinator {
     /// were lost. Any other error means that the transaction was not applied.
     pub(super) async fn run(mut self) -> Result<TxnOutcome> {
         match (self.run_attempts().await, self.request.batch_fingerprint) {
-            (Err(error), Some(fingerprint)) if error.reason() == Reason::InvalidRequestId => {
+            (Err(error), Some(fingerprint))
+                if error.reason() == Reason::InvalidRequestId
+                    && !injected_bugs::is(Bug::BatchRetryAfterSplit) =>
+            {
                 // The request id may have been recorded by this same batch when it ran as a
                 // single-shard command, so retry with that command's fingerprint.
                 self.request.fingerprint = fingerprint;
@@ -260,13 +264,15 @@ impl Coordinator {
             .map(|branch| branch.iter().any(|it| matches!(it, Operation::Get { .. })));
         let votes: PrepareNumbers = others.iter().map(|other| (other.shard, other.vote)).collect();
         assert_eq!(others.len(), shards.len(), "every participant is prepared before the commit");
+        let is_recorded = self.request.request_id.is_some()
+            && self.router.has_capability(Capability::CompleteRecords);
         let commit = Commit {
             id: this.id,
             age: this.age,
             not_after: this.not_after,
             fingerprint: self.request.fingerprint.bytes(),
             votes: votes.clone(),
-            rest: participant_results(&self.request.txn, &part, &others),
+            rest: participant_results(&self.request.txn, &part, &others, is_recorded),
             part: part.txn,
         };
         let findings = participant_findings(&others).map(Box::new);
@@ -278,7 +284,7 @@ impl Coordinator {
 
         // If the outcome of Commit is unknown, leave the participants' locks in place. The
         // participants will query the primary shard for the decision.
-        let response = self.commit(this, command).await;
+        let response = self.commit(this, command, &shards).await;
         if response
             .as_ref()
             .map_or_else(|_| injected_bugs::is(Bug::BlindAbort), |it| it.answer.is_err())
@@ -290,17 +296,15 @@ impl Coordinator {
 
         if let TxnStepResult::Answered { committed: true, outcome } = answer {
             self.broadcast_commit(this, Verdict { succeeded: outcome.succeeded(), time }, votes);
-            let reads_are_lost = was_resent && primary_reads[usize::from(!outcome.succeeded())];
-            if reads_are_lost && !injected_bugs::is(Bug::RereadAfterCommit) {
-                let message = "the transaction was applied, but the values that it read were lost because a response between nodes did not arrive";
-                return Err(Error::new(Reason::OutcomeUnknown, message));
-            }
-            return Ok(Some(with_found(outcome, others)));
+            let is_reread = was_resent && primary_reads[usize::from(!outcome.succeeded())];
+            return unless_reread(with_found(outcome, others), is_reread).map(Some);
         }
 
+        // An operation has failed, or this is the outcome of an earlier attempt.
         if let TxnStepResult::Answered { outcome, .. } = answer {
             self.abort(this.id, &shards);
-            return Ok(Some(with_found(outcome, others)));
+            let is_reread = !is_recorded && outcome.found_bytes().is_some();
+            return unless_reread(outcome, is_reread).map(Some);
         }
         if let TxnStepResult::Late { clock } = answer {
             self.router
@@ -372,8 +376,14 @@ impl Coordinator {
     }
 
     /// Sends Commit to the primary shard, which records the decision. Any result other than
-    /// "committed" is final: the primary will never commit this attempt. Fails if the decision is unknown.
-    async fn commit(&self, this: Attempt, command: Command) -> Result<CommitResponse> {
+    /// "committed" is final: the primary will never commit this attempt. Fails if the decision is unknown,
+    /// or if the outcome is lost.
+    async fn commit(
+        &self,
+        this: Attempt,
+        command: Command,
+        participants: &[ShardId],
+    ) -> Result<CommitResponse> {
         let Attempt { id, home, not_after, .. } = this;
         let mut doubt: Option<Error> = None;
         loop {
@@ -385,6 +395,11 @@ impl Coordinator {
             let lost = answer.as_ref().err().filter(|error| error.kind() == Kind::Unknown).cloned();
             let answer = match answer {
                 Ok(Outcome::Locked) => Ok(TxnStepResult::Done.into()),
+                // Either this attempt or an earlier one has committed.
+                Ok(Outcome::ReadsLost) => {
+                    self.resolve(this, participants).await;
+                    return Err(rejection_error(Outcome::ReadsLost, None));
+                }
                 Ok(Outcome::PutMany { count }) if self.request.is_batch_of(count) => {
                     // The primary shard already applied this batch as a single command. Report
                     // success, without results because a batch has none.
@@ -430,6 +445,20 @@ impl Coordinator {
             }
             doubt = Some(unknown);
             sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Fetches the decision about an attempt from the primary shard, and sends it to the participants.
+    async fn resolve(&self, this: Attempt, participants: &[ShardId]) {
+        let transactions = self.router.transactions();
+        match transactions
+            .resolve_on_primary(this.home, this.id, this.not_after, self.deadline)
+            .await
+        {
+            Ok(Some((verdict, votes))) => self.broadcast_commit(this, verdict, votes),
+            Ok(None) => drop(self.abort(this.id, participants)),
+            // The participants query the primary shard themselves.
+            Err(_) => {}
         }
     }
 
@@ -528,6 +557,15 @@ impl Transactions<'_> {
             self.router.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
         wait(ticket, deadline).await
     }
+}
+
+/// Rejects an outcome whose gets have run a second time. A primary shard on release 0.7.0 returns such an
+/// outcome instead of [`Outcome::ReadsLost`].
+fn unless_reread(outcome: TxnOutcome, is_reread: bool) -> Result<TxnOutcome> {
+    if is_reread && !injected_bugs::is(Bug::RereadAfterCommit) {
+        return Err(rejection_error(Outcome::ReadsLost, None));
+    }
+    Ok(outcome)
 }
 
 fn random() -> TxnId {

@@ -10,6 +10,7 @@ use kvstore_core::types::{Key, ShardId};
 use kvstore_storage::util::time::Timestamp;
 
 use super::super::shard_map::ShardMap;
+use crate::state_machine::record::RECORDED_READS_BYTES_MAX;
 
 /// The part of a transaction that belongs to one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -63,17 +64,26 @@ pub(super) fn split_by_shard(txn: &Txn, slices: ShardMap) -> BTreeMap<ShardId, S
     parts
 }
 
-/// Summarizes the participants' results for the primary shard, whose sub-transaction is `home`.
+/// Summarizes the participants' results for the primary shard, whose sub-transaction is `home`. With
+/// `is_recorded`, the summary has the documents that they read, if the primary's record can hold those.
 pub(super) fn participant_results(
     txn: &Txn,
     home: &SubTxn,
     others: &[PreparedSubTxn],
+    is_recorded: bool,
 ) -> ParticipantResults {
+    let fits = |list: usize| {
+        let results = others.iter().flat_map(|other| other.lists[list].iter().flatten());
+        results.map(OperationResult::found_bytes).sum::<usize>() <= RECORDED_READS_BYTES_MAX
+    };
+    let has_reads = is_recorded && txn.has_gets() && fits(0) && fits(1);
+
     let mut rest = ParticipantResults {
         conditions: home.conditions.clone(),
         failed: Vec::new(),
         room: [txn.found_bytes_max; 2],
         lists: [vec![None; txn.operations.len()], vec![None; txn.otherwise.len()]],
+        has_reads,
     };
 
     for PreparedSubTxn { part, failed, lists, .. } in others {
@@ -95,7 +105,11 @@ pub(super) fn participant_results(
                         match room.checked_sub(bytes) {
                             Some(left) => {
                                 *room = left;
-                                Ok(OperationResult::Get(None))
+                                Ok(if has_reads {
+                                    found.clone()
+                                } else {
+                                    OperationResult::Get(None)
+                                })
                             }
                             None => Err(OperationError::TooLarge),
                         }
@@ -232,7 +246,7 @@ mod tests {
         };
         let lists = [vec![Ok(OperationResult::Delete(true))], vec![Ok(found(10)), Ok(found(20))]];
         let others = prepared(lists.clone());
-        let joined = participant_results(&txn, &home, &others);
+        let joined = participant_results(&txn, &home, &others, false);
         assert_eq!((joined.conditions.clone(), joined.failed.clone()), (vec![1], vec![2]));
         let hidden = Some(Ok(OperationResult::Get(None)));
         let expected = [
@@ -250,7 +264,7 @@ mod tests {
         assert_eq!(with_found(outcome, others), expected);
 
         let large = [lists[0].clone(), vec![Ok(found(50)), Ok(found(50))]];
-        let joined = participant_results(&txn, &home, &prepared(large));
+        let joined = participant_results(&txn, &home, &prepared(large), false);
         assert_eq!(joined.lists[1][2], Some(Err(OperationError::TooLarge)));
     }
 }

@@ -84,7 +84,8 @@ fn keys_that_expire_together_take_several_entries() {
     bench.run(begin());
     for batch in 0..5 {
         let entries = (0..1_000).map(|number| (key(&format!("{batch}/{number}")), json("1")));
-        let change = Change::PutMany { entries: entries.collect(), ttl: Some(seconds(5)) };
+        let change =
+            Change::PutMany { entries: entries.collect(), ttl: Some(seconds(5)), part_of: None };
         bench.run(change);
         bench.clock.advance(Duration::from_millis(1));
     }

@@ -242,7 +242,11 @@ fn request_id_is_kept_for_ten_minutes_by_the_clock_of_the_shard() {
 fn key_expires_by_the_stamp_of_later_writes() {
     let bench = Bench::new();
     bench.run(put_for("t", "1", 2));
-    bench.run(Change::PutMany { entries: vec![(key("m"), json("1"))], ttl: Some(seconds(2)) });
+    bench.run(Change::PutMany {
+        entries: vec![(key("m"), json("1"))],
+        ttl: Some(seconds(2)),
+        part_of: None,
+    });
     bench.clock.advance(Duration::from_millis(1_999));
     bench.put("x", "1");
     assert!(bench.text("t").is_some() && bench.text("m").is_some());

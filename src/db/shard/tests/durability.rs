@@ -99,7 +99,7 @@ fn full_queue_rejects_commands_without_applying_them() {
 fn command_larger_than_the_budget_is_accepted_by_an_empty_queue() {
     let bench = Bench::new();
     let entries = (0..65).map(|number| (key(&number.to_string()), mebibyte())).collect();
-    let outcome = bench.run(Change::PutMany { entries, ttl: None });
+    let outcome = bench.run(Change::PutMany { entries, ttl: None, part_of: None });
     assert_eq!(outcome, Outcome::PutMany { count: 65 });
 }
 

@@ -163,7 +163,7 @@ fn delete_if(key_text: &str, version: Version) -> Change {
 
 fn put_many(entries: &[(&str, &str)]) -> Change {
     let entries = entries.iter().map(|(name, value)| (key(name), json(value))).collect();
-    Change::PutMany { entries, ttl: None }
+    Change::PutMany { entries, ttl: None, part_of: None }
 }
 
 /// Wraps `change` in a command with the request id `id`.

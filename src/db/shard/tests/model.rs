@@ -153,7 +153,7 @@ impl Model {
                 self.documents.remove(&number(key));
                 Outcome::Delete { deleted }
             }
-            Change::PutMany { entries, ttl } => {
+            Change::PutMany { entries, ttl, .. } => {
                 for (key, value) in entries {
                     self.put(number(key), text(value), ttl.map(TtlSeconds::get));
                 }
@@ -225,6 +225,7 @@ fn command(action: &Action, request: Option<u8>, serial: usize, model: &Model) -
         Action::PutMany { keys, ttl } => Change::PutMany {
             entries: keys.iter().enumerate().map(|(part, key)| (name(*key), value(part))).collect(),
             ttl: ttl.and_then(TtlSeconds::new),
+            part_of: None,
         },
         Action::Tick => Change::Tick,
     };

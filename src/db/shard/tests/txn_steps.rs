@@ -96,6 +96,7 @@ fn commit(id: TxnId, name: &str, text: &str) -> Commit {
                 vec![Some(Ok(OperationResult::Delete(true))), None],
                 vec![None, Some(Ok(OperationResult::Get(None)))],
             ],
+            has_reads: false,
         },
     }
 }

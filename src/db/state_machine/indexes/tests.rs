@@ -176,7 +176,8 @@ fn write_that_needs_too_much_index_work_changes_nothing() {
 
     for (entries, limit) in [(parses_much, EntryLimit::Indexing), (writes_much, EntryLimit::Writes)]
     {
-        let effect = shard.write_entry(&[Change::PutMany { entries, ttl: None }.into()]);
+        let effect =
+            shard.write_entry(&[Change::PutMany { entries, ttl: None, part_of: None }.into()]);
         assert_eq!(effect.outcomes, [Outcome::TooLarge]);
         assert_eq!(effect.limit, Some(limit));
     }

@@ -132,7 +132,11 @@ const fn progress(ended: u64, backlog: LeaseBacklog) -> LeaseOutcome {
 fn expiry_atomically_removes_only_the_keys_that_are_still_attached() {
     let mut shard = Shard::with_lease(5);
     shard.attach(0..3);
-    shard.apply(Change::PutMany { entries: vec![(key(1), Value::Json("2".into()))], ttl: None });
+    shard.apply(Change::PutMany {
+        entries: vec![(key(1), Value::Json("2".into()))],
+        ttl: None,
+        part_of: None,
+    });
     shard.pass(5_000);
     assert_eq!(shard.expire(LONG_MS), progress(0, LeaseBacklog::Empty));
     shard.pass(10);

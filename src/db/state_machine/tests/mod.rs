@@ -27,11 +27,13 @@ const NOW: Timestamp = Timestamp::from_millis(1_000_000);
 /// A shard that reads its header for each entry, as after a restart or a snapshot.
 struct Shard {
     engine: Arc<dyn StorageEngine>,
+    rules: EntryRules,
 }
 
 impl Shard {
     fn new() -> Self {
-        Self { engine: MemoryEnvironment::new().open("shard").expect("opens") }
+        let engine = MemoryEnvironment::new().open("shard").expect("opens");
+        Self { engine, rules: EntryRules::Version5 }
     }
 
     /// Returns a target of attempt 1.
@@ -54,7 +56,7 @@ impl Shard {
     }
 
     fn apply(&self, command: impl Into<Command>) -> Outcome {
-        self.apply_with(EntryRules::Version5, &[command.into()]).remove(0)
+        self.apply_with(self.rules, &[command.into()]).remove(0)
     }
 
     fn split(&self, step: Split) -> bool {
@@ -123,7 +125,7 @@ fn entries(keys: &[Key]) -> Vec<(Key, Value)> {
 }
 
 fn put_many(keys: &[Key]) -> Change {
-    Change::PutMany { entries: entries(keys), ttl: None }
+    Change::PutMany { entries: entries(keys), ttl: None, part_of: None }
 }
 
 fn grant(id: LeaseId) -> Change {

@@ -1,6 +1,7 @@
 //! Tests the routing, merging and encoding of request id records.
 
 use kvstore_core::cluster::{KeyGroups, slice_of};
+use kvstore_core::command::Operation;
 use proptest::prelude::{any, prop_assert_eq, proptest};
 
 use super::super::coverage::{Coverage, HashRange, WrittenRange};
@@ -30,7 +31,8 @@ fn merged(count: u32, changes: impl IntoIterator<Item = (u32, Change)>) -> Shard
 fn merged_batch_detects_a_different_write_and_waits_for_locks() {
     let keys = key_per_shard(2);
     let target = merged(2, [(0, put_many(&keys[..1]))]);
-    let other_batch = Change::PutMany { entries: entries(&keys), ttl: Some(TtlSeconds::MIN) };
+    let other_batch =
+        Change::PutMany { entries: entries(&keys), ttl: Some(TtlSeconds::MIN), part_of: None };
     for other in [other_batch, put(&keys[0])] {
         assert_eq!(target.apply(with_id("id", other)), Outcome::RequestIdReused);
     }
@@ -96,6 +98,48 @@ fn batch_has_the_targets_and_weights_of_release_0_4_0() {
     }
 }
 
+#[test]
+fn retry_returns_the_original_documents_or_an_error() {
+    use EntryRules::{Etcd5, Etcd8, Version7, Version8};
+
+    let job = key("job");
+    for (rules, bytes, is_kept) in [
+        (Version8, 64 << 10, true),
+        (Version8, (64 << 10) + 1, false),
+        (Etcd8, 1, true),
+        (Version7, 1, false),
+        (Etcd5, 1, false),
+    ] {
+        let shard = Shard { rules, ..Shard::new() };
+        let value = Value::Raw(vec![0; bytes].into());
+        shard.apply(Change::Put { key: job.clone(), value, ttl: None, if_version: None });
+
+        let operations =
+            vec![Operation::Get { key: job.clone() }, Operation::Delete { key: job.clone() }];
+        let txn = Txn { operations, found_bytes_max: 1 << 20, ..Txn::default() };
+        let take = with_id("id", Change::Txn(Box::new(txn)));
+
+        // The first retry finds the record in its own entry, and the second in the engine.
+        let mut outcomes = shard.apply_with(rules, &[take.clone(), take.clone()]);
+        outcomes.push(shard.apply(take));
+        assert!(matches!(&outcomes[0], Outcome::Txn(first) if first.found_bytes() == Some(bytes)));
+        let expected = if is_kept { &outcomes[0] } else { &Outcome::ReadsLost };
+        assert!(outcomes[1..].iter().all(|it| it == expected), "{rules:?}, {bytes} bytes");
+    }
+}
+
+#[test]
+fn complete_records_have_a_fixed_encoding() {
+    let batch = [&[0x83, 2, 0, 0, 0][..], &[7; 16]].concat();
+    let router = RowRouter::new(1, ShardLayout::ungrouped(2), ShardLayout::ungrouped(3));
+    let [merged, divided] = &router.route_request(&batch).expect("valid")[..] else { panic!() };
+
+    assert_eq!(divided.value, batch);
+    assert_eq!(merged.value[24..], [&[2][..], &[7; 16]].concat());
+    assert!(request_rows::needs_version_8(&batch) && request_rows::needs_version_8(&merged.value));
+    assert!(!request_rows::needs_version_8(&STORED_COVERAGE));
+}
+
 const STORED_COVERAGE: [u8; 60] = [
     8, 3, 0, 0, 0, 1, // The header.
     1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, // A range of whole keys.
@@ -110,10 +154,12 @@ fn coverage_has_a_fixed_encoding() {
         WrittenRange {
             hashes: HashRange { first: 1, last: 2, key_groups: None },
             fingerprint: None,
+            is_complete: false,
         },
         WrittenRange {
             hashes: HashRange { first: 4, last: 5, key_groups },
             fingerprint: Some(Fingerprint([7; 16])),
+            is_complete: false,
         },
     ];
     let coverage = Coverage { ranges, largest_part: 3, is_incomplete: true };

@@ -1,7 +1,8 @@
 //! A model test of idempotent retries across random sequences of layouts.
 //!
 //! Each request has its own keys. A key must keep the version of its first write, an acknowledged
-//! key must exist, and every retry must return the first outcome.
+//! key must exist, and every retry must return the first outcome. From cluster version 8, another batch
+//! that reuses an id must be stored or rejected.
 //!
 //! `KVSTORE_SIM_SEED=7` runs one seed, and `KVSTORE_SIM_SEEDS=1000` runs that many.
 
@@ -38,6 +39,7 @@ struct Request {
 
 struct Model {
     random: StdRng,
+    rules: EntryRules,
     layout: ShardLayout,
     shards: Vec<Shard>,
     requests: Vec<Request>,
@@ -48,10 +50,13 @@ struct Model {
 impl Model {
     fn run(seed: u64) {
         println!("KVSTORE_SIM_SEED={seed}");
+        let rules =
+            if seed.is_multiple_of(2) { EntryRules::Version8 } else { EntryRules::Version7 };
         let mut model = Self {
+            rules,
             random: StdRng::seed_from_u64(seed),
             layout: ShardLayout::ungrouped(1),
-            shards: vec![Shard::new()],
+            shards: vec![Shard { rules, ..Shard::new() }],
             requests: Vec::new(),
             outcomes: BTreeMap::new(),
             versions: BTreeMap::new(),
@@ -62,6 +67,27 @@ impl Model {
         }
         for request in model.requests.clone() {
             model.send(&request, 1.0);
+            if rules.has_complete_records() {
+                model.reuse_id(&request);
+            }
+        }
+    }
+
+    /// Sends other batches of the same size under the id of `request`.
+    fn reuse_id(&mut self, request: &Request) {
+        let Request { id, keys, .. } = request;
+        let renamed = |tag| keys.iter().map(|it| key(&format!("{}{tag}", it.as_str()))).collect();
+
+        let keys: Vec<_> = renamed("atomic");
+        if self.send_batch(id, &keys) == Outcome::put_many(keys.len()) {
+            self.check_written_once(&keys);
+        }
+
+        let keys: Vec<_> = renamed("parts");
+        for position in 0..self.layout.shards {
+            if let Some((part, Outcome::PutMany { .. })) = self.send_part(id, &keys, position) {
+                self.check_written_once(&part);
+            }
         }
     }
 
@@ -74,7 +100,8 @@ impl Model {
             next.key_groups = KeyGroups::new("/", self.random.random_range(0..3)).ok();
         }
 
-        let targets: Vec<_> = (0..next.shards).map(|_| Shard::receiving()).collect();
+        let targets: Vec<_> =
+            (0..next.shards).map(|_| Shard { rules: self.rules, ..Shard::receiving() }).collect();
         let mut sources: Vec<_> = (0..self.layout.shards).collect();
         for round in 0..if is_restore { 1 } else { 2 } {
             self.send_some();
@@ -140,14 +167,14 @@ impl Model {
             }
             RequestKind::Patches => {
                 let txn = Txn { operations: keys.iter().map(patch).collect(), ..Txn::default() };
-                self.send_atomic(id, &txn, Change::Txn(Box::new(txn.clone())))
+                self.send_atomic(
+                    id,
+                    &txn,
+                    Fingerprint::of_txn(&txn),
+                    Change::Txn(Box::new(txn.clone())),
+                )
             }
-            RequestKind::AtomicBatch => {
-                match self.send_atomic(id, &Txn::of_batch(entries(keys), None), put_many(keys)) {
-                    Outcome::Txn(_) => Outcome::put_many(keys.len()),
-                    other => other,
-                }
-            }
+            RequestKind::AtomicBatch => self.send_batch(id, keys),
         };
 
         if !matches!(kind, RequestKind::DeleteMany | RequestKind::Grant) {
@@ -159,18 +186,48 @@ impl Model {
 
     fn send_parts(&mut self, request: &Request, arrival: f64) {
         for position in 0..self.layout.shards {
-            let mut keys = request.keys.clone();
-            keys.retain(|key| self.layout.slice_of(key.as_bytes()) == position);
-            if !keys.is_empty() && self.random.random_bool(arrival) {
-                let outcome = self.owner(&keys[0]).apply(with_id(&request.id, put_many(&keys)));
-                assert_eq!(outcome, Outcome::put_many(keys.len()), "{request:?}");
-                self.check_written_once(&keys);
+            if self.random.random_bool(arrival)
+                && let Some((part, outcome)) = self.send_part(&request.id, &request.keys, position)
+            {
+                assert_eq!(outcome, Outcome::put_many(part.len()), "{request:?}");
+                self.check_written_once(&part);
             }
         }
     }
 
+    /// Sends the part of a `per_shard` batch that belongs to the shard at `position`, if there is one.
+    fn send_part(&self, id: &str, keys: &[Key], position: u32) -> Option<(Vec<Key>, Outcome)> {
+        let mut part = keys.to_vec();
+        part.retain(|key| self.layout.slice_of(key.as_bytes()) == position);
+
+        let names_batch = self.rules.has_complete_records() && part.len() < keys.len();
+        let part_of = names_batch.then(|| Fingerprint::of_many(&entries(keys), None).bytes());
+        let change = Change::PutMany { entries: entries(&part), ttl: None, part_of };
+        let outcome = self.owner(part.first()?).apply(with_id(id, change));
+        Some((part, outcome))
+    }
+
+    /// Sends an atomic batch with each fingerprint that the coordinator tries.
+    fn send_batch(&mut self, id: &str, keys: &[Key]) -> Outcome {
+        let txn = Txn::of_batch(entries(keys), None);
+        for fingerprint in [Fingerprint::of_txn(&txn), Fingerprint::of(&put_many(keys))] {
+            match self.send_atomic(id, &txn, fingerprint, put_many(keys)) {
+                Outcome::RequestIdReused => {}
+                Outcome::Txn(_) => return Outcome::put_many(keys.len()),
+                other => return other,
+            }
+        }
+        Outcome::RequestIdReused
+    }
+
     /// Runs `txn` with two-phase commit, or as the `single` command if its keys are in one shard.
-    fn send_atomic(&mut self, request_id: &str, txn: &Txn, single: Change) -> Outcome {
+    fn send_atomic(
+        &mut self,
+        request_id: &str,
+        txn: &Txn,
+        fingerprint: Fingerprint,
+        single: Change,
+    ) -> Outcome {
         let mut parts = BTreeMap::<usize, (Txn, Vec<usize>)>::new();
         for (position, operation) in txn.operations.iter().enumerate() {
             let shard = self.layout.slice_of(operation.key().as_bytes());
@@ -199,7 +256,7 @@ impl Model {
             prepared.push((shard, CommitDecision { succeeded: true, vote }));
         }
 
-        let fingerprint = Fingerprint::of_txn(txn).bytes();
+        let fingerprint = fingerprint.bytes();
         let commit =
             Commit { id, age: 1, not_after: NOW, fingerprint, votes: Vec::new(), part, rest };
         let commit = with_id(request_id, Change::txn_step(TxnStep::Commit(commit)));

@@ -6,8 +6,10 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use kvstore_core::cluster::{Capability, VersionGate as _};
 use kvstore_core::command::{Change, Command};
 use kvstore_core::types::{Key, RequestId, Value};
+use kvstore_db::state_machine::Fingerprint;
 use kvstore_net::proto::v1::BatchPutRequest;
 use tokio::time::timeout;
 
@@ -38,11 +40,12 @@ impl SentBatch {
             let groups = at.node.meta().confirmed().await?.current_groups();
             let position = groups.layout.slice_of(self.keys[0].as_bytes());
 
-            let keys =
-                self.keys.iter().filter(|it| groups.layout.slice_of(it.as_bytes()) == position);
-            let keys = keys.map(|key| Key::new(key.clone()).expect("a short key"));
-            let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
-            let change = Change::PutMany { entries, ttl: None };
+            let keys = self.keys.iter().map(|key| Key::new(key.clone()).expect("a short key"));
+            let mut entries: Vec<_> = keys.map(|key| (key, Value::Json("1".into()))).collect();
+            let names_batch = at.node.has_capability(Capability::CompleteRecords);
+            let part_of = names_batch.then(|| Fingerprint::of_many(&entries, None).bytes());
+            entries.retain(|(key, _)| groups.layout.slice_of(key.as_bytes()) == position);
+            let change = Change::PutMany { entries, ttl: None, part_of };
 
             let command =
                 Command { change, request_id: RequestId::new(&self.request_id), attribution: None };

@@ -4,6 +4,9 @@
 //! is retried much later: at other nodes, at nodes that have just restarted, after the split and
 //! after a restore. A retry that is applied again destroys the final values, which every snapshot
 //! checks.
+//!
+//! A client also takes jobs, with a transaction that gets and deletes them. Every response to that
+//! transaction must have the jobs.
 
 use std::cell::RefCell;
 
@@ -12,12 +15,14 @@ use kvstore_api::Api;
 use kvstore_api::call::Call;
 use kvstore_core::error::Result;
 use kvstore_net::proto::v1::session_response::Result as Response;
-use kvstore_net::proto::v1::{BatchPutRequest, Consistency, DeleteRequest, PutRequest, TxnRequest};
+use kvstore_net::proto::v1::{
+    BatchPutRequest, Consistency, DeleteRequest, PutRequest, TxnRequest, operation_result,
+};
 
 use super::super::Check;
 use super::super::client::{Client, Request};
 use super::super::world::{Moment, Snapshot};
-use super::requests::{add, batch, keys, put, txn};
+use super::requests::{add, batch, delete, get, keys, put, txn};
 use super::{Profile, Step, Workload};
 
 /// Clients whose index is at least this value send their retries only to nodes that have just
@@ -112,6 +117,31 @@ impl Retries {
         Ok(())
     }
 
+    /// Takes one or several jobs, and repeats the request as if its response were lost.
+    async fn take_jobs(client: &Client<'_>) -> Check {
+        let world = client.world;
+        let jobs = keys(&format!("job/{}/", world.unique()), world.random(1..4));
+        client.send_until_ok(batch(&jobs, 1, Some(world.request_id()))).await?;
+
+        let operations = jobs.iter().flat_map(|job| [get(job), delete(job)]);
+        let request = TxnRequest { request_id: Some(world.request_id()), ..txn(operations) };
+        let mut first = None;
+        for _ in 0..3 {
+            // Cluster version 7 keeps no documents, so its retries fail.
+            let Ok(response) = client.send(request.clone()).await else { continue };
+            let has_jobs = response.results.iter().step_by(2).all(|result| {
+                matches!(&result.kind, Some(operation_result::Kind::Get(it)) if it.item.is_some())
+            });
+            if first.is_some() {
+                world.count("retry: took jobs again");
+            }
+            if !has_jobs || *first.get_or_insert_with(|| response.clone()) != response {
+                return Err(format!("a job is lost: {request:?} returned {response:?}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Retries a random earlier write once, and counts `event` if it gets a response.
     async fn retry(&self, client: &Client<'_>, event: &'static str) -> Check {
         let world = client.world;
@@ -142,7 +172,8 @@ impl Workload for Retries {
                 }
                 Ok(())
             } else if client.world.one_in(3) {
-                self.write(client).await
+                self.write(client).await?;
+                Self::take_jobs(client).await
             } else {
                 self.retry(client, "retry: later").await
             }

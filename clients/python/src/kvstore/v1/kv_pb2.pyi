@@ -759,8 +759,8 @@ class TxnRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     COMMENT_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
-    """An idempotency key for the whole transaction; see PutRequest. A retry does not write again, but
-    its get operations read the current values. If absent, retries are not deduplicated.
+    """An idempotency key for the whole transaction; see PutRequest. A retry returns the original result, or
+    OUTCOME_UNKNOWN if its gets found over 64 KiB. If absent, retries are not deduplicated.
     """
     comment: _builtins.str
     """A comment for the history; see PutRequest."""

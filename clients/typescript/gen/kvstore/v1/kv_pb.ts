@@ -626,8 +626,8 @@ export type TxnRequest = Message<"kvstore.v1.TxnRequest"> & {
   otherwise: Operation[];
 
   /**
-   * An idempotency key for the whole transaction; see PutRequest. A retry does not write again, but
-   * its get operations read the current values. If absent, retries are not deduplicated.
+   * An idempotency key for the whole transaction; see PutRequest. A retry returns the original result, or
+   * OUTCOME_UNKNOWN if its gets found over 64 KiB. If absent, retries are not deduplicated.
    *
    * @generated from field: optional string request_id = 4;
    */

@@ -91,6 +91,7 @@ impl Fixture {
 fn settings(id: ReplicaId, fs: Arc<dyn FileSystem>, transport: Arc<dyn Transport>) -> Settings {
     Settings {
         cluster: uuid::Uuid::nil(),
+        cluster_version: Arc::default(),
         node: node(id),
         election_timeout: ELECTION_TIMEOUT,
         heartbeat_interval: Duration::from_millis(150),

@@ -89,7 +89,7 @@ impl Log {
                 EntryRules::Version4
             };
             let rules = [EntryRules::Version3, newest][index % 2];
-            let etcd_rules = if index % 3 == 0 { EntryRules::Etcd } else { EntryRules::Etcd5 };
+            let etcd_rules = [EntryRules::Etcd, EntryRules::Etcd5, EntryRules::Etcd8][index % 3];
             let rules = if workload.is_etcd { etcd_rules } else { rules };
             let proposal =
                 encode_proposal_with(Timestamp::from_millis(stamp), rules, commands.iter());

@@ -116,7 +116,7 @@ fn batch_of_tiny_values_pays_for_its_rows_and_their_expiry() {
     for width in [4, 500] {
         let key = |number: u32| Key::new(format!("{number:0width$}")).expect("a key");
         let entries = (0..2_000).map(|number| (key(number), Value::Json("1".into()))).collect();
-        let batch = Change::PutMany { entries, ttl: TtlSeconds::new(1) };
+        let batch = Change::PutMany { entries, ttl: TtlSeconds::new(1), part_of: None };
 
         let mut ledger = Ledger::new();
         ledger.apply(Timestamp::from_millis(NOON), &batch.into()).expect("covered");

@@ -156,7 +156,7 @@ fn each_write_is_recorded_once_with_its_user() {
         by("mismatch", Change::Delete { key: key(), if_version: Some(Version(99)) }),
         by("cy", delete()),
         by("absent", delete()),
-        by("di", Change::PutMany { entries: vec![(key(), json("3"))], ttl: None }),
+        by("di", Change::PutMany { entries: vec![(key(), json("3"))], ttl: None, part_of: None }),
         by("ed", Change::DeleteMany { keys: vec![key()], upto: None }),
     ]);
 
@@ -317,7 +317,7 @@ fn backfill_step_stops_after_large_values() {
     let shard = Shard::new();
     let entries = documents_of(5, 300_000);
     let keys = entries.iter().map(|(key, _)| key.clone()).collect();
-    shard.apply(&[Change::PutMany { entries, ttl: None }.into(), enable("k", 20)]);
+    shard.apply(&[Change::PutMany { entries, ttl: None, part_of: None }.into(), enable("k", 20)]);
 
     let step = KeyHistoryCommand::Reconcile { keys, time: shard.now(), records_values: true };
     assert_eq!(shard.apply(&[step.into()]), Outcome::Reconciled { done: 2 });
@@ -422,12 +422,13 @@ fn history_counts_against_the_entry_limit_except_for_plain_puts() {
         run.expect("applies").effect.outcomes
     };
 
-    let batch = [Change::PutMany { entries: documents_of(70, 1 << 20), ttl: None }.into()];
+    let batch =
+        [Change::PutMany { entries: documents_of(70, 1 << 20), ttl: None, part_of: None }.into()];
     assert_eq!(outcomes("other", &batch), [Outcome::put_many(70)]);
     assert_eq!(outcomes("k", &batch), [Outcome::TooLarge]);
 
     // The batch writes 120 MiB, the Prepare step 5 MiB, and its Finish step 5 MiB of history.
-    let batch = Change::PutMany { entries: documents_of(60, 1 << 20), ttl: None };
+    let batch = Change::PutMany { entries: documents_of(60, 1 << 20), ttl: None, part_of: None };
     let part = Txn::of_batch(documents_of(5, 1 << 20), None);
     assert_eq!(outcomes("k", &[batch.into(), prepare(part)])[1], Outcome::Deferred);
 

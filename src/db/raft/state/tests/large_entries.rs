@@ -133,20 +133,3 @@ fn value_above_the_engine_limit_is_rejected() {
     let outcomes = Shard::in_memory().apply(&[&[put("k", &"x".repeat(VALUE_BYTES_MAX), 0)]]);
     assert_eq!(outcomes, [Outcome::TooLarge]);
 }
-
-#[test]
-fn gets_of_a_retried_transaction_are_bounded() {
-    let shard = Shard::in_memory();
-    let operations = vec![Operation::Get { key: key(0) }; 10_000];
-    let txn = Txn { operations, found_bytes_max: 4 << 20, ..Txn::default() };
-    let txn = [Command {
-        change: Change::Txn(Box::new(txn)),
-        request_id: RequestId::new("a"),
-        attribution: None,
-    }];
-    assert!(matches!(shard.apply(&[&txn])[..], [Outcome::Txn(_)]));
-    shard.fill(1, 1_000);
-    assert!(matches!(shard.apply(&[&txn])[..], [Outcome::Txn(_)]), "somewhat above the page size");
-    shard.fill(1, MIB);
-    assert_eq!(shard.apply(&[&txn]), [Outcome::RetryTooLarge]);
-}

@@ -37,7 +37,7 @@ fn command(change: Change) -> Command {
 fn batch(count: usize, text: &str, ttl: u32) -> Command {
     let value = Value::Json(text.to_owned().into());
     let entries = (0..count).map(|number| (key(number), value.clone())).collect();
-    command(Change::PutMany { entries, ttl: TtlSeconds::new(ttl) })
+    command(Change::PutMany { entries, ttl: TtlSeconds::new(ttl), part_of: None })
 }
 
 fn next_entry(state: &ReplicaState, rules: EntryRules, commands: &[Command]) -> [Entry; 1] {
@@ -108,7 +108,8 @@ fn largest_batch_with_history_and_its_expiry_fit_the_smallest_node() {
     state.engine().write(&timelines, Durability::None).expect("writes");
 
     let entries = keys.iter().map(|key| (key.clone(), Value::Json("1".into()))).collect();
-    let costly = [by(&"u".repeat(512), Change::PutMany { entries, ttl: TtlSeconds::new(1) })];
+    let costly =
+        [by(&"u".repeat(512), Change::PutMany { entries, ttl: TtlSeconds::new(1), part_of: None })];
     assert!(may_exceed(costly.iter(), limit.bytes(), || state.head()));
     assert_eq!(state.find_overflow(Timestamp::from_millis(NOON), plan, costly.iter()), None);
 
@@ -140,7 +141,7 @@ fn largest_batch_with_a_quota_fits_the_smallest_node() {
 
     let keys = (0..10_000).map(|it| Key::new(format!("{it:0836}/")).expect("a key"));
     let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
-    let costly = Command::from(Change::PutMany { entries, ttl: TtlSeconds::new(1) });
+    let costly = Command::from(Change::PutMany { entries, ttl: TtlSeconds::new(1), part_of: None });
     let commands = std::iter::once(&costly);
     assert_eq!(state.find_overflow(Timestamp::from_millis(NOON), plan, commands), None);
 

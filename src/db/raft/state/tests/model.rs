@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use kvstore_core::command::{
-    self, Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn,
-    TxnOutcome, encode_proposal,
+    self, Condition, EntryRules, FoundValue, Operation, OperationError, OperationResult, Predicate,
+    Txn, TxnOutcome, encode_proposal_with,
 };
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
@@ -57,7 +57,11 @@ impl History {
                         outcomes.push(model.apply(&command));
                         commands.push(command);
                     }
-                    EntryPayload::Normal(encode_proposal(stamp, commands.iter()))
+                    EntryPayload::Normal(encode_proposal_with(
+                        stamp,
+                        EntryRules::Version8,
+                        commands.iter(),
+                    ))
                 }
             };
             let entry = entry(index, payload);
@@ -109,7 +113,7 @@ fn random_command(random: &mut StdRng, model: &Model) -> Command {
             let keys = (0..random.random_range(0..4)).map(|_| KEYS.choose(random).expect("some"));
             let keys: Vec<_> = keys.collect();
             let entries = keys.into_iter().map(|key| (named(key), value(random))).collect();
-            Change::PutMany { entries, ttl }
+            Change::PutMany { entries, ttl, part_of: None }
         }
         9..12 => Change::Txn(Box::new(random_txn(random, model))),
         12 => {
@@ -225,13 +229,7 @@ impl Model {
             && earlier.expires_at > self.clock
         {
             let is_repeat = earlier.change == command.change;
-            return match (&earlier.outcome, &command.change) {
-                _ if !is_repeat => Outcome::RequestIdReused,
-                (Outcome::Txn(outcome), Change::Txn(txn)) => {
-                    Outcome::Txn(Box::new(self.repeat(txn, outcome)))
-                }
-                (outcome, _) => outcome.clone(),
-            };
+            return if is_repeat { earlier.outcome.clone() } else { Outcome::RequestIdReused };
         }
         let outcome = self.change(&command.change);
         let request = Request {
@@ -253,20 +251,6 @@ impl Model {
         let (_, version, expires_at) = self.documents().remove(key.as_str())?;
         let lives_ms = expires_at.map(|at| at.as_millis() - self.clock);
         Some(FoundValue { value: self.value(key.as_str())?, version, lives_ms })
-    }
-
-    /// Returns the outcome of an idempotent retry of a transaction, whose gets are read again.
-    fn repeat(&self, txn: &Txn, outcome: &TxnOutcome) -> TxnOutcome {
-        let mut outcome = outcome.clone();
-        if let TxnOutcome::Done { succeeded, results, .. } = &mut outcome {
-            let operations = if *succeeded { &txn.operations } else { &txn.otherwise };
-            for (operation, result) in operations.iter().zip(results) {
-                if let Operation::Get { key } = operation {
-                    *result = OperationResult::Get(self.found(key));
-                }
-            }
-        }
-        outcome
     }
 
     /// Executes the operations in order, and rolls all of them back if one fails.
@@ -356,7 +340,7 @@ impl Model {
                 self.documents.remove(key.as_str());
                 Outcome::Delete { deleted }
             }
-            Change::PutMany { entries, ttl } => {
+            Change::PutMany { entries, ttl, .. } => {
                 for (key, value) in entries {
                     self.put(key, value, *ttl);
                 }

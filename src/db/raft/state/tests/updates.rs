@@ -244,8 +244,6 @@ fn retry_is_recognized_despite_other_limits_or_an_ended_lease() {
     assert_eq!(send("a", txn(add(None, 1))), [Outcome::RequestIdReused]);
 
     let first = send("b", txn(leased(true)));
-    let read = || send("c", only(Operation::Get { key: key() }));
-    assert_eq!(read(), read());
     shard.revoke();
     assert_eq!(send("b", txn(leased(false))), first);
     let why = OperationError::LeaseNotFound;

@@ -156,7 +156,7 @@ fn version_4_rejects_a_revision_whose_previous_values_do_not_fit_into_a_change()
 
     let entries =
         (0..25).map(|number| (key(&format!("k{number}")), Value::Raw(Bytes::new()))).collect();
-    for command in [delete_all(), Change::PutMany { entries, ttl: None }.into()] {
+    for command in [delete_all(), Change::PutMany { entries, ttl: None, part_of: None }.into()] {
         assert_eq!(store.apply([command]), [Outcome::TooLarge]);
         assert_eq!(store.limit, Some(EntryLimit::Revision));
         assert_eq!(store.bounds().revision(), 26);
@@ -248,7 +248,7 @@ fn native_writes_get_revisions_unless_etcd_cannot_express_them() {
     let rejected = |error| Outcome::from(EtcdOutcome { revision: 3, result: Err(error) });
 
     let entries = vec![(key("a"), value.clone()), (key("é"), value.clone())];
-    let batch = Change::PutMany { entries, ttl: None }.into();
+    let batch = Change::PutMany { entries, ttl: None, part_of: None }.into();
     let outcomes =
         store.apply([native("a", None), batch, native("b", TtlSeconds::new(1)), native("€", None)]);
     let expected = [

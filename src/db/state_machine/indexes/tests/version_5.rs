@@ -237,5 +237,8 @@ fn hashes_do_not_reject_a_batch_that_fits_the_released_parse_limit() {
     let large = Value::Json(format!(r#"{{"a":{}}}"#, padded(1 << 20)).into());
     let entries = (0..5).map(|number| (key(&number.to_string()), large.clone())).collect();
 
-    assert_eq!(shard.changed_entries(Change::PutMany { entries, ttl: None }), (5 * 8 * 2, 0));
+    assert_eq!(
+        shard.changed_entries(Change::PutMany { entries, ttl: None, part_of: None }),
+        (5 * 8 * 2, 0)
+    );
 }

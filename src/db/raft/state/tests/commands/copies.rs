@@ -39,7 +39,8 @@ impl Generator {
 
         let router = RowRouter::new(source, ShardLayout::ungrouped(3), ShardLayout::ungrouped(1));
         let outcome = Outcome::put_many(2);
-        let batch = RecordedOutcome { outcome, fingerprint: None, key_hash: None };
+        let batch =
+            RecordedOutcome { outcome, fingerprint: None, key_hash: None, is_complete: false };
         let copies = router.route_request(&batch.encode().expect("recorded")).expect("valid");
         for id in (0..50).sample(&mut self.random, 10) {
             let lives_ms = self.random.random_range(0..20_000);

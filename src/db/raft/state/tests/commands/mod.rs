@@ -222,7 +222,8 @@ impl Generator {
             CommandKind::Delete => Change::Delete { key: self.key(), if_version: self.version() },
             CommandKind::PutMany => {
                 let entries = self.keys(8).into_iter().map(|key| (key, self.value())).collect();
-                Change::PutMany { entries, ttl: self.ttl() }
+                let ttl = self.ttl();
+                Change::PutMany { entries, ttl, part_of: ttl.map(|_| [1; 16]) }
             }
             CommandKind::DeleteMany => {
                 Change::DeleteMany { keys: self.keys(usize::MAX), upto: self.version() }
@@ -426,6 +427,7 @@ impl Generator {
             failed: Vec::new(),
             room: [part.found_bytes_max; 2],
             lists: [vec![None; part.operations.len()], vec![None; part.otherwise.len()]],
+            has_reads: id.0.is_multiple_of(2),
         };
         let (fingerprint, votes) = (id.0.to_le_bytes(), vec![(ShardId(1), 7)]);
         Commit { id, age: 1, not_after, fingerprint, votes, part, rest }
