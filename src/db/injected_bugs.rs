@@ -269,6 +269,10 @@ pub enum Bug {
     DatedOnArrival,
     /// A read of a past time does not stop the writes in flight from being dated before that time.
     UnclosedPastRead,
+    /// A step of a node's wall clock changes the time by which it dates writes.
+    SteppedClock,
+    /// A node that reaches only one peer takes the earlier of the two clocks for the cluster's time.
+    EarlierClockWins,
     /// A history clock that a wrong wall clock has pushed into the future is never reset.
     FrozenHistoryClock,
     /// A prepared transaction does not store its user and comment.

@@ -111,8 +111,9 @@ struct State {
     /// The time since which the link has been waiting for replies without receiving any.
     silent_since: Instant,
     round_trip: RoundTrip,
-    /// How many seconds the peer's clock is ahead, according to its last keepalive.
-    clock_offset: Option<f64>,
+    /// The peer's wall time at its last keepalive, and when that was. An offset would be wrong after a
+    /// step of this node's wall clock.
+    peer_clock: Option<(Timestamp, Instant)>,
     /// The waker of a stream that waits for something to write.
     writer: Option<Waker>,
     /// True if the last connection attempt failed.
@@ -179,7 +180,7 @@ impl Link {
             streams: 0,
             silent_since: Instant::now(),
             round_trip: RoundTrip::new(),
-            clock_offset: None,
+            peer_clock: None,
             writer: None,
             failed: false,
         };
@@ -224,7 +225,10 @@ impl Link {
     /// Returns how many seconds the peer's clock is ahead of this node's. The offset is only
     /// measured on a direct lane (a peer connection without HTTP/2).
     pub(super) fn clock_offset(&self) -> Option<f64> {
-        self.shared.state.lock().clock_offset
+        let (reported, at) = self.shared.state.lock().peer_clock?;
+        let (theirs, ours) = (reported.saturating_add(at.elapsed()), SystemClock.now());
+        let (ahead, behind) = (theirs.saturating_since(ours), ours.saturating_since(theirs));
+        Some(ahead.as_secs_f64() - behind.as_secs_f64())
     }
 
     /// Queues a message and returns a future for its reply, as specified by
@@ -351,13 +355,11 @@ impl Shared {
         }
     }
 
-    /// Updates the clock offset from a timestamp that the peer sent about half a round trip ago.
+    /// Records a timestamp that the peer sent about half a round trip ago.
     fn note_clock(&self, theirs: Timestamp) {
         let mut state = self.state.lock();
         let way = state.round_trip.get().unwrap_or_default() / 2;
-        let (theirs, ours) = (theirs.saturating_add(way), SystemClock.now());
-        let (ahead, behind) = (theirs.saturating_since(ours), ours.saturating_since(theirs));
-        state.clock_offset = Some(ahead.as_secs_f64() - behind.as_secs_f64());
+        state.peer_clock = Some((theirs.saturating_add(way), Instant::now()));
     }
 
     /// Delivers replies to their callers.
@@ -389,7 +391,7 @@ impl Shared {
         state.streams += 1;
         (state.in_flight_bytes, state.waiting_bytes) = (0, 0);
         state.round_trip.give_up();
-        state.clock_offset = None;
+        state.peer_clock = None;
         state.writer = None;
         let (waiting, in_flight) =
             (std::mem::take(&mut state.waiting), std::mem::take(&mut state.in_flight));

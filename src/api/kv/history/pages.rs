@@ -25,9 +25,6 @@ pub(super) const PAGE_ITEMS_MAX: usize = 1_000;
 /// Maximum size of a page, unless it has a single version.
 pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// No write is in flight this long, so the state of an older time cannot change any more.
-const WRITE_DURATION_MAX: Duration = Duration::from_mins(5);
-
 impl Api {
     /// Authorizes a read of either `key` or `prefix`. Returns the router, and the validated key.
     pub(super) fn readable_keys(
@@ -84,7 +81,8 @@ impl Api {
         }
     }
 
-    /// Ensures that the state at `cut` cannot change, unless `cut` is far in the future.
+    /// Ensures that the state at `cut` cannot change, unless `cut` is far in the future. Even an old
+    /// time must be closed, because a node that has just started may date a write by a slow clock.
     async fn close_time(
         &self,
         router: &Router,
@@ -94,9 +92,8 @@ impl Api {
     ) -> Result<()> {
         let node = self.history_member()?.node()?;
         let next = wall_of(cut).saturating_add(Duration::from_millis(1));
-        let ahead = next.saturating_since(node.clock.cluster_time());
-        let is_old = node.clock.cluster_time().saturating_since(next) > WRITE_DURATION_MAX;
-        if !catalog.uses_clock() || is_old || ahead > Duration::from_millis(AHEAD_MAX_MS + 1) {
+        let ahead = next.saturating_since(node.clock.undisputed_time()?);
+        if !catalog.uses_clock() || ahead > Duration::from_millis(AHEAD_MAX_MS + 1) {
             return Ok(());
         }
 

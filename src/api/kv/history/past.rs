@@ -145,7 +145,7 @@ impl Api {
     }
 
     fn check_past_time(&self, time_ms: u64) -> Result<()> {
-        let now_ms = self.history_member()?.node()?.clock.cluster_time().as_millis();
+        let now_ms = self.history_member()?.node()?.clock.undisputed_time()?.as_millis();
         if time_ms <= now_ms.saturating_add(AHEAD_MAX_MS) {
             return Ok(());
         }

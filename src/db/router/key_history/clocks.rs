@@ -2,7 +2,7 @@
 //!
 //! | Fault | Remedy |
 //! |---|---|
-//! | One node's wall clock is wrong. | The node dates writes by the median of all nodes' clocks (`node/cluster_time.rs`). |
+//! | One node's wall clock is wrong. | The node dates writes by the time of the majority (`node/cluster_time.rs`). |
 //! | A history clock is ahead anyway, for example on a single node. | Its leader begins a new epoch. |
 //! | That epoch began on a slow clock, which was then corrected. | The leader revokes the setback. |
 //! | The shard's clock has missed some time, so an expiry would be dated too early. | The leader reports the time. |
@@ -34,8 +34,8 @@ pub const AHEAD_MAX_MS: u64 = 2_000;
 /// The error up to which a shard's estimate of the wall time is left alone, in milliseconds.
 const ESTIMATE_ERROR_MAX_MS: u64 = 1_000;
 
-/// How long a clock must look wrong before the epochs change. By then, a node whose own clock has
-/// jumped has measured those of its peers again.
+/// How long a clock must look wrong before the epochs change. By then, a node that has just started
+/// has measured the clocks of its peers.
 const FAULT_DURATION_MIN: Duration = Duration::from_secs(5);
 
 /// What a leader must do about its shard's history clock.

@@ -70,12 +70,14 @@ impl<'a> HistoryMaintenance<'a> {
             self.backfills.start_missed(shard, state);
             jobs.start("align history", Some(shard), align::<HistoryCatalog>(shard, node));
         }
+
+        // The first policy needs the time too.
+        node.clock.measure_cluster_time(state.members.len());
         if catalog.is_unused() {
             return;
         }
-
-        node.clock.measure_cluster_time();
         let now = node.clock.cluster_time();
+        let may_repair_clocks = catalog.uses_clock() && node.clock.undisputed_time().is_ok();
 
         let mut led = Vec::new();
         for shard in self.router.shards().iter().filter(|shard| shard.open_leader().is_some()) {
@@ -86,7 +88,7 @@ impl<'a> HistoryMaintenance<'a> {
             if self.sweeps.is_due(shard) {
                 jobs.start("sweep", Some(shard), self.sweep(shard, node));
             }
-            if catalog.uses_clock()
+            if may_repair_clocks
                 && let Some(repair) = self.clock_faults.due_repair(shard, &catalog.times, now)
             {
                 let job = clocks::repair(self.router, node, shard, repair, catalog.times.clone());

@@ -43,7 +43,10 @@ impl UnaryVisitor for JsonCall {
 }
 
 fn run(scenario: impl AsyncFn(&Tester<'_>)) {
-    let shape = Shape { founders: 3, replication_factor: 1, groups: 4, ..shape() };
+    run_on(Shape { founders: 3, replication_factor: 1, groups: 4, ..shape() }, scenario);
+}
+
+fn run_on(shape: Shape, scenario: impl AsyncFn(&Tester<'_>)) {
     let result = on_shape(shape, 0, async |client, _| {
         scenario(&Tester { client: client.as_user("ada"), sent: Cell::new(0) }).await;
         Ok(())
@@ -54,7 +57,8 @@ fn run(scenario: impl AsyncFn(&Tester<'_>)) {
 impl Tester<'_> {
     async fn send(&self, rpc: &str, request: Value) -> Result<Value> {
         let deployment = self.client.deployment;
-        let nodes = deployment.cluster.present();
+        let mut nodes = deployment.cluster.present();
+        nodes.retain(|node| deployment.cluster.running(*node).is_some());
         self.sent.update(|sent| sent + 1);
 
         // A change of a policy authenticates its caller again, but the simulated nodes have no users.

@@ -40,6 +40,17 @@ impl Tester<'_> {
         column(&self.read_at(json!({"prefix": "c/", "limit": 4}), time_ms).await, "value")
     }
 
+    /// Stores 1, 2 and 3, and returns the time after each.
+    async fn store_all_states(&self) -> Vec<u64> {
+        let mut times = Vec::new();
+        for value in ["1", "2", "3"] {
+            self.put_all(value).await;
+            times.push(self.now_ms());
+            sleep(Duration::from_secs(1)).await;
+        }
+        times
+    }
+
     /// Stores 1, 2 while `count` clocks are off by `offset_ms`, and 3. Returns the states after each.
     async fn states_around_wrong_clocks(&self, count: usize, offset_ms: i64) -> [String; 3] {
         self.enable("c/", 20).await;
@@ -149,6 +160,44 @@ fn one_wrong_clock_does_not_affect_the_times() {
             }
         });
     }
+}
+
+/// Checks that the past reads of `scenario` are right, and that `bug` makes them wrong.
+fn assert_right_unless(bug: Bug, shape: &Shape, scenario: impl AsyncFn(&Tester<'_>) -> Vec<u64>) {
+    let check = |is_right: bool| {
+        run_on(shape.clone(), async |test| {
+            test.enable("c/", 20).await;
+            let mut states = Vec::new();
+            for time in scenario(test).await {
+                states.push(test.values_at(time).await);
+            }
+            assert_eq!(states == ALL_STATES, is_right, "{states:?}");
+        });
+    };
+    check(true);
+    injected_bugs::with(bug, || check(false));
+}
+
+#[test]
+fn past_reads_have_the_writes_that_follow_a_step_of_one_clock() {
+    let shape = Shape { founders: 3, replication_factor: 1, groups: 4, ..shape() };
+    assert_right_unless(Bug::SteppedClock, &shape, async |test| {
+        test.client.deployment.cluster.clock(0).turn(30_000);
+        test.store_all_states().await
+    });
+}
+
+#[test]
+fn past_reads_do_not_change_when_one_clock_is_slow_and_another_node_stops() {
+    let shape = Shape { founders: 3, replication_factor: 3, groups: 4, ..shape() };
+    assert_right_unless(Bug::EarlierClockWins, &shape, async |test| {
+        test.turn_clocks(1, -12_000).await;
+        let times = test.store_all_states().await;
+
+        test.client.deployment.cluster.crash(2, false);
+        sleep(Duration::from_secs(20)).await;
+        times
+    });
 }
 
 #[test]
