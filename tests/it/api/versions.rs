@@ -173,7 +173,7 @@ async fn large_values_bound_pages_plans_and_rollbacks() {
 
     let path = format!("history/rollback-plan?prefix=c/&timeMs={time}");
     let plan = pages(&client, &path, "steps").await;
-    assert_eq!(sizes(&plan), [4, 4, 1]);
+    assert_eq!(sizes(&plan), [8, 1]);
     let at_once = json!({"steps": plan.concat()});
     assert_eq!(reason(&client, "POST history/rollback", &at_once).await, "LIMIT_EXCEEDED");
 

@@ -33,15 +33,17 @@ async fn interrupted_rollback_reports_its_progress_and_can_be_planned_again() ->
         tokio::task::yield_now().await;
     }
 
-    client.batch_put((0..1_500).map(|number| (format!("halfway/{number:04}"), 1))).await?;
+    for numbers in [0..10_000, 10_000..10_500] {
+        client.batch_put(numbers.map(|number| (format!("halfway/{number:05}"), 1))).await?;
+    }
     let plan = client.plan_rollback("halfway/", time).await?;
     let rest = plan.pages.last().expect("a page").len();
     assert!(plan.pages.len() > 1);
 
-    client.put("halfway/1499", &2).await?;
+    client.put("halfway/10499", &2).await?;
     let error = client.apply_rollback(plan).await.expect_err("the last key has changed");
     assert_eq!(error.kind(), ErrorKind::VersionMismatch);
-    assert_eq!(error.metadata()["restored"], (1_500 - rest).to_string());
+    assert_eq!(error.metadata()["restored"], (10_500 - rest).to_string());
 
     let plan = client.plan_rollback("halfway/", time).await?;
     assert_eq!(client.apply_rollback(plan).await?, rest);

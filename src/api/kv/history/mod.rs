@@ -3,6 +3,7 @@
 mod errors;
 mod pages;
 mod past;
+mod plan;
 mod policies;
 mod prediction;
 mod purge;

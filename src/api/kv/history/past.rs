@@ -1,28 +1,21 @@
-//! ReadAt and PlanRollback, which read the state of a past time. They need the permission to read all
-//! requested keys.
+//! ReadAt, which reads the state of a past time. It needs the permission to read all requested keys.
 
-use kvstore_core::cluster::history_time::epoch_of;
 use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::{Key, Version};
 use kvstore_db::router::{AHEAD_MAX_MS, PageTokens, TokenLayout};
 use kvstore_db::shard::key_history::query::{
-    VersionDetail, VersionItem, VersionPage, VersionPosition, VersionQuery, VersionScope,
-    VersionTask, VersionedKey,
+    VersionDetail, VersionPage, VersionPosition, VersionQuery, VersionScope, VersionTask,
+    VersionedKey,
 };
-use kvstore_net::proto::v1::{
-    PlanRollbackRequest, PlanRollbackResponse, ReadAtRequest, ReadAtResponse, RollbackStep,
-};
+use kvstore_net::proto::v1::{ReadAtRequest, ReadAtResponse};
 
-use super::errors::{no_policy, too_early, unexpected_item, unreachable};
-use super::pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, decode_token, next_token, page_items};
+use super::errors::{no_policy, too_early, unreachable};
+use super::pages::{PAGE_BYTES_MAX, decode_token, next_token, page_items};
 use super::versions::describe;
 use crate::kv::validate;
 use crate::{Api, call::Call};
-
-/// Maximum size of the transaction that applies one page of a plan.
-const PLAN_BYTES_MAX: usize = 2 * PAGE_BYTES_MAX;
 
 impl Api {
     /// Reads a key, or one page of a prefix, as it was at a past time.
@@ -79,57 +72,6 @@ impl Api {
         .await
     }
 
-    /// Computes one page of the steps that return a prefix to its state at a time.
-    pub async fn plan_rollback(
-        &self,
-        request: PlanRollbackRequest,
-        call: Call,
-    ) -> Result<PlanRollbackResponse> {
-        let time_ms = request.time_ms;
-        let prefix = request.prefix.as_deref().unwrap_or_default();
-        self.observed(Rpc::PlanRollback, call.subject(prefix), async {
-            if request.prefix.is_none() {
-                let message = "prefix is missing; the empty prefix stands for all keys";
-                return Err(Error::new(Reason::InvalidRequest, message).with("field", "prefix"));
-            }
-
-            let (router, _) = self.readable_keys(None, Some(prefix), &call.caller)?;
-            call.memory.reserve_response(PAGE_BYTES_MAX, call.deadline).await?;
-
-            let tokens = |catalog: &HistoryCatalog| {
-                let cut = catalog.times.cut_at(time_ms);
-                PageTokens::new(TokenLayout::ChecksumLast, prefix, &[cut.as_millis()])
-            };
-            let query = |catalog: &HistoryCatalog| {
-                let after = decode_token(tokens(catalog), &request.page_token)?;
-                let policy = self.policy_reaching(catalog, prefix, time_ms, false)?;
-                Ok(VersionQuery {
-                    scope: VersionScope::Prefixes(vec![(policy.id, prefix.to_owned())]),
-                    task: VersionTask::Plan(catalog.times.cut_at(time_ms)),
-                    after,
-                    items_max: PAGE_ITEMS_MAX.min(self.limits().batch_entries),
-                    bytes_max: PLAN_BYTES_MAX.min(self.limits().batch_bytes),
-                })
-            };
-            let (page, catalog) = self.read_history(router, query, call.deadline).await?;
-
-            let cut = catalog.times.cut_at(time_ms);
-            let next_page_token = next_token(tokens(&catalog), &page);
-            let mut response = describe_plan(page.items)?;
-            response.approximate = epoch_of(cut) == 0;
-
-            // The last page also sees the purges that ran while the earlier pages were read.
-            if next_page_token.is_empty() {
-                let purges =
-                    catalog.times.purges_after(cut).filter(|it| it.overlaps(prefix, false));
-                response.unreachable_keys.extend(purges.map(|purge| purge.prefix.clone()));
-            }
-            response.next_page_token = next_page_token;
-            Ok(call.memory.settle(response))
-        })
-        .await
-    }
-
     /// Validates the bounds of `request`, and returns the position before its first key.
     fn start_position(&self, request: &ReadAtRequest) -> Result<Option<VersionPosition>> {
         let ReadAtRequest { start_key, end_key, .. } = request;
@@ -159,7 +101,7 @@ impl Api {
 
     /// Returns the policy that knows all keys which start with `keys` at `time_ms`. With
     /// `is_consistent`, it must also have a consistent state of that time.
-    fn policy_reaching<'c>(
+    pub(super) fn policy_reaching<'c>(
         &self,
         catalog: &'c HistoryCatalog,
         keys: &str,
@@ -209,26 +151,4 @@ fn check_reached(
         Some(purge) => Err(unreachable(&purge.prefix, time_ms)),
         None => Ok(()),
     }
-}
-
-fn describe_plan(items: Vec<VersionItem>) -> Result<PlanRollbackResponse> {
-    let mut plan = PlanRollbackResponse::default();
-    for VersionItem { position, detail } in items {
-        let key = position.key.into_string();
-        match detail {
-            VersionDetail::Step { current, ttl, .. } => {
-                let step = RollbackStep {
-                    key,
-                    to_version: Some(position.version.0),
-                    if_version: Some(current.0),
-                    ttl,
-                };
-                plan.steps.push(step);
-            }
-            VersionDetail::Unreachable => plan.unreachable_keys.push(key),
-            VersionDetail::Leased => plan.leased_keys.push(key),
-            _ => return Err(unexpected_item()),
-        }
-    }
-    Ok(plan)
 }

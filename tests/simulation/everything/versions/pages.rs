@@ -90,3 +90,27 @@ fn plan_returns_a_prefix_to_a_time_and_names_what_it_cannot_restore() {
         test.fails("PlanRollback", wide, Reason::FailedPrecondition).await;
     });
 }
+
+#[test]
+fn page_of_a_plan_is_as_large_as_one_transaction() {
+    run(async |test| {
+        let store = async |numbers: std::ops::Range<u32>| {
+            let entries: serde_json::Map<_, _> =
+                numbers.map(|number| (format!("c/{number:05}"), "1".into())).collect();
+            test.ok("BatchPut", json!({"entries": entries})).await;
+        };
+        test.enable("c/", 2).await;
+        let plan = json!({"prefix": "c/", "timeMs": test.pause().await});
+
+        store(0..1_500).await;
+        let [page] = &test.pages("PlanRollback", plan.clone()).await[..] else { panic!("several") };
+        test.put("c/01499", "2").await;
+        test.fails("Rollback", json!({"steps": page["steps"]}), Reason::VersionMismatch).await;
+        assert_eq!(test.get("c/00000").await["value"], "1");
+
+        store(1_500..10_001).await;
+        let pages = test.pages("PlanRollback", plan).await;
+        let steps: Vec<_> = pages.iter().map(|it| it["steps"].as_array().map(Vec::len)).collect();
+        assert_eq!(steps, [Some(10_000), Some(1)]);
+    });
+}
