@@ -179,14 +179,14 @@ func (e *Error) isOverQuota() bool {
 	return hasTenant && e.Reason == reasonQuota
 }
 
-// settles reports whether this error also decides the outcome of earlier attempts of the same write. That is
-// the case if the server evaluated the request itself, because it would have recognized the request id.
+// settles reports whether this error also decides the outcome of the write's other attempts, because the shard has
+// recorded it under the request id. After any other rejection, a delayed attempt may still be applied.
 func (e *Error) settles() bool {
-	switch e.Code {
-	case codes.InvalidArgument, codes.NotFound, codes.FailedPrecondition:
-		return e.Reason != ""
+	switch e.Reason {
+	case reasonVersionMismatch, reasonKeyNotFound, reasonFieldNotFound, reasonLeaseNotFound, reasonPatchFailed:
+		return true
 	}
-	return e.Reason == reasonVersionMismatch
+	return false
 }
 
 // endedBy records that the client gave up, and why.

@@ -163,7 +163,7 @@ func (c *Client) failedAt(at place, failure *Error) {
 // failed records a failed attempt and waits until the next one is due. If there will be no further attempt,
 // it returns the call's final error.
 //
-// Once an attempt may have applied a write, only a response about the request itself resolves the outcome.
+// Once an attempt may have applied a write, only a response that the shard has recorded resolves the outcome.
 // Any other error concerns only its own attempt, so the outcome stays unknown.
 func (a *attempts) failed(ctx context.Context, at place, failure *Error) error {
 	a.client.failedAt(at, failure)

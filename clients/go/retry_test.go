@@ -258,10 +258,12 @@ func TestAnUnknownOutcomeIsSettledOnlyByAnAnswerAboutTheRequest(t *testing.T) {
 		// These errors did not come from the server.
 		{[]error{bareUnavailable, status.Error(codes.InvalidArgument, "a proxy's")}, ErrOutcomeUnknown, 2},
 		{[]error{bareUnavailable, status.Error(codes.FailedPrecondition, "a proxy's")}, ErrOutcomeUnknown, 2},
-		// The server evaluated the request, so its response also resolves the first attempt.
+		// These rejections are not recorded, and another node may accept the first attempt.
+		{[]error{outcomeUnknown, refusal(codes.InvalidArgument, "LIMIT_EXCEEDED")}, ErrOutcomeUnknown, 2},
+		{[]error{outcomeUnknown, refusal(codes.FailedPrecondition, "FAILED_PRECONDITION")}, ErrOutcomeUnknown, 2},
+		// The shard has recorded its response, which therefore also resolves the first attempt.
 		{[]error{bareUnavailable, mismatch}, ErrVersionMismatch, 2},
-		{[]error{outcomeUnknown, refusal(codes.InvalidArgument, "LIMIT_EXCEEDED")}, ErrInvalidArgument, 2},
-		{[]error{outcomeUnknown, refusal(codes.FailedPrecondition, "READ_ONLY")}, nil, 2},
+		{[]error{outcomeUnknown, refusal(codes.NotFound, "LEASE_NOT_FOUND")}, ErrLeaseNotFound, 2},
 		// Every attempt is known not to have been applied.
 		{[]error{noLeader, overloaded}, ErrOverloaded, 11},
 	} {

@@ -289,6 +289,9 @@ def test_a_write_that_was_cut_off_stays_unknown_when_nobody_is_there(open_client
         ("INTERNAL", "INTERNAL", 2),
         ("DATA_LOSS", "CORRUPTION", 2),
         ("DEADLINE_EXCEEDED", "DEADLINE_EXCEEDED", 2),
+        # These rejections are not recorded, and another node may accept the first attempt.
+        ("INVALID_ARGUMENT", "LIMIT_EXCEEDED", 2),
+        ("FAILED_PRECONDITION", "FAILED_PRECONDITION", 2),
         # These errors did not come from the server.
         ("INVALID_ARGUMENT", "", 2),
         ("FAILED_PRECONDITION", "", 2),
@@ -308,21 +311,10 @@ def test_an_unknown_outcome_stays_unknown(
     assert len({request.request_id for request in server.requests}) == 1
 
 
-@pytest.mark.parametrize(
-    ("code", "reason", "kind"),
-    [
-        ("ABORTED", "VERSION_MISMATCH", VersionMismatch),
-        ("INVALID_ARGUMENT", "LIMIT_EXCEEDED", InvalidArgument),
-        ("FAILED_PRECONDITION", "READ_ONLY", KvError),
-    ],
-)
-def test_an_unknown_outcome_is_settled_by_an_answer_about_the_request(
-    open_client: Open, serve: Serve, code: str, reason: str, kind: type[KvError]
-) -> None:
-    server = serve(refuse("UNAVAILABLE"), refuse(code, reason))
-    with pytest.raises(KvError) as caught:
+def test_an_unknown_outcome_is_settled_by_a_recorded_rejection(open_client: Open, serve: Serve) -> None:
+    server = serve(refuse("UNAVAILABLE"), refuse("ABORTED", "VERSION_MISMATCH"))
+    with pytest.raises(VersionMismatch):
         open_client(server).put("a", 1, if_version=3)
-    assert type(caught.value) is kind
     assert len({request.request_id for request in server.requests}) == 1
 
 

@@ -134,11 +134,11 @@ export function cancelled(signal: AbortSignal, outcomeUnknown: boolean): KvError
 }
 
 /**
- * True if this error also decides the outcome of earlier attempts of the same write. That is the case if the server
- * evaluated the request itself, because it would have recognized the request id.
+ * True if this error also decides the outcome of the write's other attempts, because the shard has recorded it under the
+ * request id. After any other rejection, a delayed attempt may still be applied.
  */
-export function settles({ kind, code, reason }: KvError): boolean {
-  return kind === "version-mismatch" || (reason !== "" && ["INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION"].includes(code));
+export function settles({ reason }: KvError): boolean {
+  return ["VERSION_MISMATCH", "KEY_NOT_FOUND", "FIELD_NOT_FOUND", "LEASE_NOT_FOUND", "PATCH_FAILED"].includes(reason);
 }
 
 /** A failed attempt. */

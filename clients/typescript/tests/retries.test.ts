@@ -181,10 +181,10 @@ for (const [name, first, then, kind, attempts] of [
   ["DEADLINE_EXCEEDED", outcomeUnknown, () => refusal(Code.DeadlineExceeded, "DEADLINE_EXCEEDED"), "outcome-unknown", 2],
   ["a proxy's INVALID_ARGUMENT", cut, () => new ConnectError("no", Code.InvalidArgument), "outcome-unknown", 2],
   ["a proxy's FAILED_PRECONDITION", cut, () => new ConnectError("no", Code.FailedPrecondition), "outcome-unknown", 2],
-  // The server evaluated the request, so its response also resolves the first attempt.
+  ["LIMIT_EXCEEDED", outcomeUnknown, () => refusal(Code.InvalidArgument, "LIMIT_EXCEEDED"), "outcome-unknown", 2],
+  ["FAILED_PRECONDITION", outcomeUnknown, () => refusal(Code.FailedPrecondition, "FAILED_PRECONDITION"), "outcome-unknown", 2],
+  // The shard has recorded its response, which therefore also resolves the first attempt.
   ["VERSION_MISMATCH", cut, mismatch, "version-mismatch", 2],
-  ["INVALID_ARGUMENT", outcomeUnknown, () => refusal(Code.InvalidArgument, "LIMIT_EXCEEDED"), "invalid-argument", 2],
-  ["FAILED_PRECONDITION", outcomeUnknown, () => refusal(Code.FailedPrecondition, "READ_ONLY"), "other", 2],
 ] as const) {
   test(`an unknown outcome followed by ${name} is ${kind}`, async () => {
     const { handlers, ids } = puts(first(), then());

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 
 from kvstore import _arguments as arguments
-from kvstore.errors import KvError, OutcomeUnknown, Overloaded, Unavailable, VersionMismatch
+from kvstore.errors import KvError, OutcomeUnknown, Overloaded, Unavailable
 
 RETRIES_MAX = 10
 WAIT_FIRST_SECONDS = 0.05
@@ -31,13 +31,11 @@ def may_be_retried(error: KvError) -> bool:
 
 
 def settles(error: KvError) -> bool:
-    """True if this error also decides the outcome of earlier attempts.
+    """True if this error also decides the outcome of the write's other attempts.
 
-    That is the case if the server evaluated the request itself, because it would have recognized the request id.
+    The shard records these errors under the request id. After any other, a delayed attempt may still be applied.
     """
-    return isinstance(error, VersionMismatch) or (
-        error.reason != "" and error.code in ("INVALID_ARGUMENT", "NOT_FOUND", "FAILED_PRECONDITION")
-    )
+    return error.reason in {"VERSION_MISMATCH", "KEY_NOT_FOUND", "FIELD_NOT_FOUND", "LEASE_NOT_FOUND", "PATCH_FAILED"}
 
 
 class StallLimit:
@@ -109,8 +107,8 @@ class Attempts:
         """Returns the seconds to wait before the next attempt, after the node `asked` returned `error`.
 
         Raises the call's final error if there is no next attempt. Once an attempt may have applied a write, only a
-        response about the request itself resolves the outcome. Any other error concerns only its own attempt, so the
-        outcome stays unknown.
+        response that the shard has recorded resolves the outcome. Any other error concerns only its own attempt, so
+        the outcome stays unknown.
         """
         if isinstance(error, OutcomeUnknown):
             self._unknown = error

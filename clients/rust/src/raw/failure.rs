@@ -169,16 +169,17 @@ impl Failure {
         self.reason.is_empty() && self.is_transient()
     }
 
-    /// True if this error shows that earlier attempts of the write were not applied either. That is
-    /// the case when a node rejects the request because of its content, because the node first
-    /// checks whether the request id already has a result.
+    /// True if the shard has recorded this error under the request id, so that it applies to all
+    /// attempts of the write. After any other rejection, a delayed attempt may still be applied.
     fn is_definitive(&self) -> bool {
-        match self.code {
-            Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => {
-                !self.reason.is_empty()
-            }
-            _ => self.reason == "VERSION_MISMATCH",
-        }
+        matches!(
+            &*self.reason,
+            "VERSION_MISMATCH"
+                | "KEY_NOT_FOUND"
+                | "FIELD_NOT_FOUND"
+                | "LEASE_NOT_FOUND"
+                | "PATCH_FAILED"
+        )
     }
 
     /// Returns the error of a write whose last attempt failed with `self`. `unknown` is the failure

@@ -50,8 +50,9 @@ async fn only_a_definitive_response_resolves_an_unknown_outcome() {
     for (last, is_definitive) in [
         (Step::Reject(Code::Aborted, "VERSION_MISMATCH"), true),
         (Step::Reject(Code::NotFound, "LEASE_NOT_FOUND"), true),
-        (Step::Reject(Code::InvalidArgument, "INVALID_JSON"), true),
         (Step::Reject(Code::FailedPrecondition, "PATCH_FAILED"), true),
+        (Step::Reject(Code::InvalidArgument, "LIMIT_EXCEEDED"), false),
+        (Step::Reject(Code::FailedPrecondition, "FAILED_PRECONDITION"), false),
         (Step::Reject(Code::Unauthenticated, "UNAUTHENTICATED"), false),
         (Step::Reject(Code::Internal, "INTERNAL"), false),
         (Step::Bare(Code::InvalidArgument), false),

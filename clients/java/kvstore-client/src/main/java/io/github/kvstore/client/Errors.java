@@ -195,13 +195,18 @@ final class Errors {
   }
 
   /**
-   * Returns whether the server evaluated the request. Such an error also applies to earlier
-   * attempts, because the server would have recognized their request id.
+   * Returns whether the shard has recorded the error under the request id, so that it applies to
+   * all attempts. After any other rejection, a delayed attempt may still be applied.
    */
   static boolean isDefinitive(KvException error) {
-    return switch (error.code()) {
-      case INVALID_ARGUMENT, NOT_FOUND, FAILED_PRECONDITION -> !error.reason().isEmpty();
-      default -> error instanceof VersionMismatchException;
+    return switch (error.reason()) {
+      case "VERSION_MISMATCH",
+          "KEY_NOT_FOUND",
+          "FIELD_NOT_FOUND",
+          "LEASE_NOT_FOUND",
+          "PATCH_FAILED" ->
+          true;
+      default -> false;
     };
   }
 }

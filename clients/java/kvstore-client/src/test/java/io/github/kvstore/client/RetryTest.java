@@ -52,6 +52,9 @@ class RetryTest extends FakeNodeFixture {
         .isInstanceOf(OutcomeUnknownException.class)
         .hasCauseInstanceOf(UnauthenticatedException.class);
     service.failures.addAll(
+        List.of(Status.UNAVAILABLE.asException(), error(Code.INVALID_ARGUMENT, "LIMIT_EXCEEDED")));
+    assertThatThrownBy(() -> client.put("a", 1)).isInstanceOf(OutcomeUnknownException.class);
+    service.failures.addAll(
         List.of(Status.UNAVAILABLE.asException(), error(Code.ABORTED, "VERSION_MISMATCH")));
     assertThatThrownBy(() -> client.put("a", 1))
         .isInstanceOf(VersionMismatchException.class)
