@@ -60,6 +60,7 @@ type Cache struct {
 	latest       map[string]*Entry // receives the changes; the same map as visible, except while a state is loading
 	isLoaded     bool              // latest is the same map as visible
 	latestBytes  int
+	pending      []*Change // the changes since the last progress event, unless a state is loading
 	progressTime time.Time
 	failure      error
 }
@@ -189,7 +190,7 @@ func (c *Cache) fail(err error) {
 	if c.failure == nil {
 		c.failure = err
 	}
-	c.visible, c.latest = nil, nil
+	c.visible, c.latest, c.pending = nil, nil, nil
 }
 
 func (c *Cache) applyAndNotify(change *Change) error {
@@ -209,40 +210,57 @@ func (c *Cache) applyAndNotify(change *Change) error {
 	return c.read(func() {})
 }
 
-// apply updates the cache, and returns the changes that the callback must receive.
+// apply updates the cache, and returns the changes that the callback must receive. Changes become visible only at a
+// progress event, because a transaction may be incomplete before that.
 func (c *Cache) apply(change *Change) (applied []CacheChange, err error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	switch change.Kind {
-	case ChangeReset:
-		c.latest, c.latestBytes = make(map[string]*Entry), 0
+	switch {
+	case change.Kind == ChangeReset:
+		c.latest, c.latestBytes, c.pending = make(map[string]*Entry), 0, nil
 		c.isLoaded = false
-	case ChangeProgress:
-		c.progressTime = time.Now()
-		if c.visible == nil {
-			close(c.ready)
-		} else if !c.isLoaded && c.onChange != nil {
-			applied = changesBetween(c.visible, c.latest)
-		}
-		c.visible = c.latest
-		c.isLoaded = true
+	case change.Kind == ChangeProgress:
+		applied = c.publish()
+	case c.isLoaded:
+		c.pending = append(c.pending, change)
 	default:
-		previous := c.latest[change.Key]
-		c.latestBytes += entrySize(change.Entry) - entrySize(previous)
-		if c.latestBytes > c.maxBytes {
-			return nil, c.tooLarge("WithMaxBytes", c.latestBytes, c.maxBytes)
-		}
-		if previous == nil && change.Entry != nil && len(c.latest) == c.maxKeys {
-			return nil, c.tooLarge("WithMaxKeys", len(c.latest)+1, c.maxKeys)
-		}
-		change.ApplyTo(c.latest)
+		c.update(change)
+	}
 
-		effect := CacheChange{change.Key, previous, change.Entry}
-		if c.isLoaded && c.onChange != nil && effect.differs() {
+	if c.latestBytes > c.maxBytes {
+		return nil, c.tooLarge("WithMaxBytes", c.latestBytes, c.maxBytes)
+	}
+	if len(c.latest) > c.maxKeys {
+		return nil, c.tooLarge("WithMaxKeys", len(c.latest), c.maxKeys)
+	}
+	return applied, nil
+}
+
+// publish makes the pending changes or the loaded state visible, and returns the changes for the callback.
+func (c *Cache) publish() (applied []CacheChange) {
+	for _, change := range c.pending {
+		if effect := c.update(change); c.onChange != nil && effect.differs() {
 			applied = append(applied, effect)
 		}
 	}
-	return applied, nil
+	c.pending = nil
+
+	c.progressTime = time.Now()
+	if c.visible == nil {
+		close(c.ready)
+	} else if !c.isLoaded && c.onChange != nil {
+		applied = changesBetween(c.visible, c.latest)
+	}
+	c.visible = c.latest
+	c.isLoaded = true
+	return applied
+}
+
+func (c *Cache) update(change *Change) CacheChange {
+	previous := c.latest[change.Key]
+	c.latestBytes += entrySize(change.Entry) - entrySize(previous)
+	change.ApplyTo(c.latest)
+	return CacheChange{change.Key, previous, change.Entry}
 }
 
 func (c *Cache) tooLarge(option string, size, allowed int) error {

@@ -20,8 +20,8 @@ type CacheChange struct {
 	Current *Entry
 }
 
-// WithOnChange calls callback after the cache has applied each change, one call at a time and in order. The initial
-// state causes no calls, and a reload causes one for each key that differs. For Cache.
+// WithOnChange calls callback for each change, one call at a time and in order, after the cache has applied all changes
+// that arrived with it. The initial state causes no calls, and a reload causes one for each key that differs. For Cache.
 //
 // The callback may read or close the cache. Changes are not queued, so a slow callback delays the cache. If it returns
 // an error or panics, the application has missed a change, so every later read fails with the reason CALLBACK_FAILED.
@@ -56,6 +56,9 @@ func (c *Cache) validated(change *Change) *Change {
 	}
 	if isValid {
 		return change
+	}
+	if c.isLoaded {
+		return nil
 	}
 
 	// After a reset, the last valid entry is still in the visible state.

@@ -171,7 +171,7 @@ func TestCacheCallbackReceivesAppliedChangesUntilItCloses(t *testing.T) {
 	feed.awaitEnd(t)
 	<-cache.done
 
-	if got := strings.Join(calls, ", "); got != "a 1>2 [a b c], b 1>0 [a c], c 1>0 [a d e], d 0>3 [a d e]" {
+	if got := strings.Join(calls, ", "); got != "a 1>2 [a c], b 1>0 [a c], c 1>0 [a d e], d 0>3 [a d e]" {
 		t.Error(got)
 	}
 	mustBe(t, errorOf(cache.Len()), ErrClosed)
@@ -191,5 +191,20 @@ func TestFailingCallbackFailsTheCache(t *testing.T) {
 		if failure := mustBe(t, errorOf(cache.Len()), nil); failure.Reason != "CALLBACK_FAILED" || !strings.Contains(failure.Message, want) {
 			t.Error(failure)
 		}
+	}
+}
+
+func TestCacheAppliesAllChangesUpToATokenBeforeItCallsBack(t *testing.T) {
+	feed := newWatchFeed(t, message("a=1", "t1"))
+	seen := make(chan string, 3)
+	feed.cache(t, "", WithOnChange(func(cache *Cache, change CacheChange) error {
+		seen <- change.Key + cachedKeys(cache)
+		return nil
+	}))
+
+	feed.steps <- message("b=2", "")
+	feed.steps <- message("a-3 c=4", "t2")
+	if calls := <-seen + <-seen + <-seen; calls != "b[b c]a[b c]c[b c]" {
+		t.Fatal(calls)
 	}
 }

@@ -191,7 +191,6 @@ def test_callback_follows_each_applied_change(run, endpoints, key):
     calls = queue.Queue()
 
     def on_change(key, previous, current):
-        assert cache.get(key) == current
         calls.put([entry and entry.decode(int) for entry in (previous, current)])
 
     run(kv.put(key, 1))
@@ -201,6 +200,18 @@ def test_callback_follows_each_applied_change(run, endpoints, key):
     run(kv.delete(key))
 
     assert [calls.get(timeout=TIMEOUT_SECONDS) for _ in range(4)] == [[1, 2], [2, None], [None, 3], [3, None]]
+    assert cache.get(key) is None
+
+
+def test_all_changes_up_to_a_token_are_applied_before_the_callback(run, serve):
+    feed = Feed("a", "t1")
+    calls = queue.Queue()
+    client = run.client(serve(feed).endpoint)
+    cache = run(client.cache("", on_change=lambda key, *_: calls.put((key, keys(cache)))))
+
+    feed.send("b")
+    feed.send("c", "t2")
+    assert [calls.get(timeout=TIMEOUT_SECONDS) for _ in range(2)] == [("b", "abc"), ("c", "abc")]
 
 
 def test_reset_reports_differences_until_the_callback_closes_the_cache(run, serve):

@@ -17,8 +17,8 @@ export interface CacheOptions<E extends Entry = Entry> {
   /** The maximum total size of the keys and values. Defaults to 64 MiB. */
   maxBytes?: number | undefined;
   /**
-   * Called after the cache has applied a change, but not for the initial state. The cache awaits the result before it
-   * applies the next change, and fails with the reason CALLBACK_FAILED if the callback throws.
+   * Called for each change after the initial state, once the cache has applied all changes that arrived with it. The
+   * cache awaits the result before it continues, and fails with the reason CALLBACK_FAILED if the callback throws.
    */
   onChange?: ((key: string, previous: E | undefined, current: E | undefined) => unknown) | undefined;
   /** The time limit in milliseconds for loading the initial state. Defaults to the client's `timeoutMs`. */
@@ -60,6 +60,8 @@ export class Cache<E extends Entry = Entry> {
   /** Receives the changes. It is the same map as `#visible`, except while a state is loading. */
   #latest = new Map<string, Entry>();
   #latestBytes = 0;
+  /** The changes since the last progress event, which may be only a part of a transaction. */
+  #pending: [string, Entry | undefined][] = [];
   #progressTime = 0;
   #loaded = false;
 
@@ -162,9 +164,9 @@ export class Cache<E extends Entry = Entry> {
     try {
       for await (const change of changes) {
         if ("key" in change) {
-          const entry = change.kind === "put" ? change.entry : undefined;
-          await this.#apply(change.key, entry && this.#decoder ? await this.#decode(entry, this.#decoder) : entry);
+          await this.#receive(change.key, change.kind === "put" ? change.entry : undefined);
         } else if (change.kind === "reset") {
+          this.#pending = [];
           this.#latest = new Map();
           this.#latestBytes = 0;
         } else {
@@ -182,7 +184,20 @@ export class Cache<E extends Entry = Entry> {
     }
   }
 
-  /** Returns the entry that the cache should have for a put, and reports an invalid value. */
+  async #receive(key: string, received: Entry | undefined): Promise<void> {
+    const entry = received && this.#decoder ? await this.#decode(received, this.#decoder) : received;
+    const isIgnored = received !== undefined && entry === undefined;
+
+    if (this.#latest !== this.#visible) {
+      // After a reset, the last valid entry is still in the visible state.
+      this.#update(key, isIgnored ? (this.#latest.get(key) ?? this.#visible.get(key)) : entry);
+      this.#checkBounds();
+    } else if (!isIgnored) {
+      this.#pending.push([key, entry]);
+    }
+  }
+
+  /** Returns the entry that the cache should have for a put, or `undefined` after it has reported an invalid value. */
   async #decode(entry: Entry, { decode, onInvalid }: Decoder): Promise<Entry | undefined> {
     try {
       return await decode(entry);
@@ -194,34 +209,35 @@ export class Cache<E extends Entry = Entry> {
       }
 
       await callback("onInvalid", entry.key, () => onInvalid(error as KvError));
-      // After a reset, the last valid entry is still in the visible state.
-      return this.#latest.get(entry.key) ?? this.#visible.get(entry.key);
+      return undefined;
     }
   }
 
-  async #apply(key: string, entry: Entry | undefined): Promise<void> {
+  /** Returns the key's previous entry. */
+  #update(key: string, entry: Entry | undefined): Entry | undefined {
     const previous = this.#latest.get(key);
     this.#latestBytes += sizeOf(entry) - sizeOf(previous);
-    this.#checkBound("maxBytes", this.#latestBytes);
 
     if (entry === undefined) {
       this.#latest.delete(key);
     } else {
-      this.#checkBound("maxKeys", this.#latest.size + (previous === undefined ? 1 : 0));
       this.#latest.set(key, entry);
     }
-
-    if (this.#latest === this.#visible) {
-      await this.#notify(key, previous, entry);
-    }
+    return previous;
   }
 
-  /** Makes the latest state visible. After a reset, it reports the differences from the previous state. */
+  /** Makes the pending changes or the loaded state visible, and then reports the changes. */
   async #publish(): Promise<void> {
+    const applied = this.#pending.splice(0).map(([key, entry]) => [key, this.#update(key, entry), entry] as const);
+    this.#checkBounds();
+
     const previous = this.#visible;
     this.#visible = this.#latest;
     this.#progressTime = this.#calls.clock.now();
 
+    for (const [key, before, after] of applied) {
+      await this.#notify(key, before, after);
+    }
     if (this.#onChange && this.#loaded && previous !== this.#latest) {
       const keys = new Set([...previous.keys(), ...this.#latest.keys()]);
       for (const key of [...keys].sort(compareKeys)) {
@@ -241,6 +257,11 @@ export class Cache<E extends Entry = Entry> {
 
     this.#read(); // Throws if an earlier call has closed the cache.
     await callback("onChange", key, () => onChange.call(this, key, previous, current));
+  }
+
+  #checkBounds(): void {
+    this.#checkBound("maxBytes", this.#latestBytes);
+    this.#checkBound("maxKeys", this.#latest.size);
   }
 
   #checkBound(name: Bound, size: number): void {

@@ -152,6 +152,16 @@ test("onChange reports applied changes in order, and only the differences after 
   assert.deepEqual(calls, ["a changed", "b removed", "d added", "a changed", "c removed", "d changed", "z added"]);
 });
 
+test("a cache applies all changes up to a token before it calls onChange", async (t) => {
+  const { kv, steps } = await feed(t, message("=a", "t1"));
+  const calls: string[] = [];
+  using cache: Cache = await kv.cache("", { onChange: (key) => calls.push(`${key}: ${keys(cache)}`) });
+
+  steps.push(message("=b"), message("-a =c", "t2"));
+  await until(() => calls.length === 3);
+  assert.deepEqual(calls, ["b: b c", "a: b c", "c: b c"]);
+});
+
 test("onChange may close the cache, even during a reset", async (t) => {
   const { kv, ended } = await feed(t, message("=a =b", "t1"), message("=c", "t2", true));
   const warn = t.mock.method(console, "warn", () => undefined);

@@ -51,17 +51,24 @@ class BaseCache:
         """Returns the entry, or `None` if the key is missing or fails the filter. `key` includes the prefix."""
         if not arguments.text("key", key).startswith(self._options.prefix):
             raise ValueError(f"key {key!r} is outside the cached prefix {self._options.prefix!r}")
-        return self._read().get(key)
+        entries = self._read()
+        with self._mirror.lock:
+            return entries.get(key)
 
     def entries(self) -> list[Entry]:
         """Returns a copy of all entries, in key order."""
-        return sorted(self._read().copy().values(), key=lambda entry: entry.key)
+        entries = self._read()
+        with self._mirror.lock:
+            copy = list(entries.values())
+        return sorted(copy, key=lambda entry: entry.key)
 
     def __contains__(self, key: str) -> bool:
         return self.get(key) is not None
 
     def __len__(self) -> int:
-        return len(self._read())
+        entries = self._read()
+        with self._mirror.lock:
+            return len(entries)
 
     @property
     def age(self) -> float:

@@ -1,6 +1,7 @@
 """The entries of a prefix cache. This module does no I/O."""
 
 import inspect
+import threading
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -88,7 +89,7 @@ class CacheOptions:
 class Mirror:
     """Applies the changes of one watch.
 
-    Only one thread calls `apply`. Readers need no lock, because each read is a single atomic operation on a dict.
+    Only one thread calls `apply`. Readers hold `lock`, so that they see no part of a transaction.
     """
 
     def __init__(self, options: CacheOptions, reported: dict[str, Entry] | None = None) -> None:
@@ -109,6 +110,10 @@ class Mirror:
         #: Receives the changes. It is the same dict as `_visible`, except while a state is loading.
         self._latest: dict[str, Entry] = {}
         self._latest_bytes = 0
+        #: The changes since the last progress event, unless a state is loading.
+        self._pending: list[Change] = []
+        #: Reentrant, because a signal handler may read the cache.
+        self.lock = threading.RLock()
         #: The state that `on_change` has seen, or `None` before the initial state.
         self.reported = reported
         #: The monotonic time of the last progress event.
@@ -126,36 +131,54 @@ class Mirror:
 
     def apply(self, change: Change) -> list[Update]:
         """Applies a change, and returns the calls of `on_change`. Raises if the change would exceed a size bound."""
-        if change.kind == "reset":
-            self._latest, self._latest_bytes = {}, 0
-        elif change.kind == "progress":
-            self._visible, self.progress_time = self._latest, time.monotonic()
-            if self._options.on_change is not None and self.reported is not self._latest:
-                before = self.reported
-                self.reported = self._latest
-                return [] if before is None else _differences(before, self._latest)
-        else:
-            previous = self._latest.get(change.key)
-            if change.entry is not None and not self._options.accepts(change.entry):
-                # After a reset, the last valid entry is still in the visible state.
-                change = replace(change, entry=previous or self._visible.get(change.key))
-                if change.entry is None:
-                    return []
+        if change.kind == "progress":
+            return self._publish()
 
-            self._latest_bytes += _size(change.entry) - _size(previous)
-            self._check("max_bytes", self._latest_bytes, self._options.max_bytes)
-            if previous is None and change.entry is not None:
-                self._check("max_keys", len(self._latest) + 1, self._options.max_keys)
-            change.apply_to(self._latest)
-            if self.reported is self._latest and _differs(previous, change.entry):
-                return [(change.key, previous, change.entry)]
+        if change.kind == "reset":
+            self._latest, self._latest_bytes, self._pending = {}, 0, []
+            return []
+
+        is_valid = change.entry is None or self._options.accepts(change.entry)
+        if self._latest is not self._visible:
+            # After a reset, the last valid entry is still in the visible state.
+            last_valid = self._latest.get(change.key) or self._visible.get(change.key)
+            if is_valid or last_valid is not None:
+                self._update(change if is_valid else replace(change, entry=last_valid))
+                self._check_bounds()
+        elif is_valid:
+            self._pending.append(change)
         return []
+
+    def _publish(self) -> list[Update]:
+        """Makes the pending changes or the loaded state visible, and returns the calls of `on_change`."""
+        with self.lock:
+            updates = [self._update(change) for change in self._pending]
+        self._pending = []
+        self._check_bounds()
+        self._visible, self.progress_time = self._latest, time.monotonic()
+
+        if self._options.on_change is None:
+            return []
+        before, self.reported = self.reported, self._latest
+        if before is self._latest:
+            return [update for update in updates if _differs(update[1], update[2])]
+        return [] if before is None else _differences(before, self._latest)
+
+    def _update(self, change: Change) -> Update:
+        previous = self._latest.get(change.key)
+        self._latest_bytes += _size(change.entry) - _size(previous)
+        change.apply_to(self._latest)
+        return change.key, previous, change.entry
 
     def fail(self, error: Exception) -> None:
         """Drops the entries, and makes reads raise the first error that was reported."""
         self.failure = self.failure or error
         self._visible, self._latest = {}, {}
         self.reported = None
+
+    def _check_bounds(self) -> None:
+        self._check("max_bytes", self._latest_bytes, self._options.max_bytes)
+        self._check("max_keys", len(self._latest), self._options.max_keys)
 
     def _check(self, option: str, size: int, allowed: int) -> None:
         if size > allowed:

@@ -93,8 +93,9 @@ impl OpenCache {
         self
     }
 
-    /// Calls `callback` after the cache has applied each change, one call at a time and in order. The
-    /// initial state causes no calls, and a reload causes one for each key that differs.
+    /// Calls `callback` for each change, one call at a time and in order, after the cache has applied
+    /// all changes that arrived with it. The initial state causes no calls, and a reload causes one for
+    /// each key that differs.
     ///
     /// The callback may read or close the cache. It runs in the cache's task, so it should not block.
     /// If it fails or panics, the application has missed a change, so every later read fails with the
@@ -160,7 +161,7 @@ impl OpenCache {
 /// closes its watch.
 ///
 /// The cache is eventually consistent, even for the client's own writes, and a reader may see part of
-/// a transaction. During an outage, it serves its last state; see [`Self::age`].
+/// a cross-shard transaction. During an outage, it serves its last state; see [`Self::age`].
 ///
 /// The cache never evicts. After a final error, such as a revoked permission or an exceeded size limit
 /// (reason `CACHE_TOO_LARGE`), every read fails with that error.
@@ -285,7 +286,8 @@ impl Contents {
             };
 
             let is_complete = change == ChangeKind::Progress;
-            contents.apply(change, limits)?;
+            contents.apply(change);
+            contents.check(limits)?;
             if is_complete {
                 return Ok(contents);
             }
@@ -293,7 +295,7 @@ impl Contents {
     }
 
     /// Applies a change, and returns its effect on an entry, if any.
-    fn apply(&mut self, change: ChangeKind, limits: &Limits) -> Result<Option<CacheChange>> {
+    fn apply(&mut self, change: ChangeKind) -> Option<CacheChange> {
         let mut previous = None;
         let mut current = None;
         match change {
@@ -311,6 +313,10 @@ impl Contents {
 
         self.bytes += current.as_deref().map_or(0, Entry::size);
         self.bytes -= previous.as_deref().map_or(0, Entry::size);
+        CacheChange::new(previous.as_ref(), current.as_ref())
+    }
+
+    fn check(&self, limits: &Limits) -> Result<()> {
         for (unit, actual, allowed) in
             [("keys", self.entries.len(), limits.max_keys), ("bytes", self.bytes, limits.max_bytes)]
         {
@@ -322,7 +328,7 @@ impl Contents {
                 return Err(Error::new(Code::OutOfRange, "CACHE_TOO_LARGE", message));
             }
         }
-        Ok(CacheChange::new(previous.as_ref(), current.as_ref()))
+        Ok(())
     }
 }
 
@@ -337,23 +343,35 @@ struct Updater {
 
 impl Updater {
     async fn follow(&self, changes: &mut ResultStream<Change>) -> Result<std::convert::Infallible> {
+        // The changes since the last progress event, which may be only a part of a transaction.
+        let mut pending = Vec::new();
         loop {
             match changes.try_next().await?.ok_or_else(closed)?.kind {
                 // Readers see the old state until the new state is complete.
                 ChangeKind::Reset => {
+                    pending.clear();
                     let last_valid = |key: &str| {
                         self.state.read().as_ref().ok()?.entries.get(key).map(|it| Entry::clone(it))
                     };
                     self.replace(Contents::load(changes, &self.limits, last_valid).await?)?;
                 }
                 change if self.limits.rejected_key(&change)?.is_some() => {}
-                change => {
-                    let applied =
-                        self.update(|contents| contents.apply(change, &self.limits))??;
-                    self.notify(applied.as_slice())?;
+                ChangeKind::Progress => {
+                    pending.push(ChangeKind::Progress);
+                    self.publish(std::mem::take(&mut pending))?;
                 }
+                change => pending.push(change),
             }
         }
+    }
+
+    /// Applies `changes` atomically, and then reports them.
+    fn publish(&self, changes: Vec<ChangeKind>) -> Result<()> {
+        let applied = self.update(|contents| {
+            let applied: Vec<_> = changes.into_iter().filter_map(|it| contents.apply(it)).collect();
+            contents.check(&self.limits).map(|()| applied)
+        })??;
+        self.notify(&applied)
     }
 
     fn replace(&self, new: Contents) -> Result<()> {
@@ -404,7 +422,7 @@ mod tests {
     use crate::proto::v1::{Event, EventKind, Item, WatchResponse};
 
     #[tokio::test]
-    async fn reset_replaces_the_state_only_when_the_new_state_is_complete() {
+    async fn changes_and_resets_become_visible_only_at_a_token() {
         let (sender, receiver) = tokio::sync::mpsc::channel(8);
         let mut changes = ResultStream::unfold(receiver, |mut receiver| async move {
             Ok(receiver.recv().await.map(|change| (change, receiver)))
@@ -445,6 +463,8 @@ mod tests {
             (true, "c", "", "a"),
             (false, "d", "2", "cd"),
             (true, "c", "3", "c"),
+            (false, "e", "", "c"),
+            (false, "c", "4", "ce"),
         ] {
             send(reset, key, token);
             assert!(poll!(&mut following).is_pending());
@@ -454,6 +474,6 @@ mod tests {
         }
 
         // The second reset removes d, and leaves c unchanged.
-        assert_eq!(*calls.lock(), "acdd");
+        assert_eq!(*calls.lock(), "acdde");
     }
 }

@@ -50,7 +50,6 @@ async fn callback_receives_applied_changes_and_may_close_the_cache() -> Result<(
     let (sender, calls) = std::sync::mpsc::sync_channel(8);
     let cache = client.cache(&key).filter(Field::at("").greater(&0));
     let cache = cache.on_change(move |cache, change| {
-        assert_eq!(cache.get(&change.key)?, change.current);
         let previous = change.previous.as_deref().map(Entry::json::<u32>).transpose()?;
         let current = change.current.as_deref().map(Entry::json::<u32>).transpose()?;
         sender.try_send((previous, current))?;

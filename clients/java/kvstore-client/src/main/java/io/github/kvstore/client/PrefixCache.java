@@ -5,18 +5,20 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import io.grpc.Status.Code;
 import io.grpc.SynchronizationContext;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.HashSet;
-import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
+import java.util.concurrent.locks.ReadWriteLock;
+import java.util.concurrent.locks.ReentrantReadWriteLock;
 import java.util.function.Consumer;
 import java.util.function.Function;
 
@@ -24,8 +26,8 @@ import java.util.function.Function;
  * A thread-safe, in-memory copy of the keys under a prefix, which a watch keeps current.
  *
  * <p>The cache is eventually consistent, even for the client's own writes, and may show part of a
- * transaction. During an outage it serves its last state; see {@link #age}. It never evicts,
- * because an evicted key would appear to be missing. After it exceeds a bound of its {@link
+ * cross-shard transaction. During an outage it serves its last state; see {@link #age}. It never
+ * evicts, because an evicted key would appear to be missing. After it exceeds a bound of its {@link
  * CacheOptions}, or after a non-retryable error, every read throws that error.
  *
  * <p>Documents are decoded on each read, so callers never share a mutable object, and a document of
@@ -38,13 +40,15 @@ public final class PrefixCache<T> implements AutoCloseable {
   private static final System.Logger LOG = System.getLogger(PrefixCache.class.getName());
 
   private static final class Contents {
-    final Map<String, Entry> entries = new ConcurrentHashMap<>();
+    final Map<String, Entry> entries = new HashMap<>();
     long bytes;
   }
 
   private final SynchronizationContext serial =
       new SynchronizationContext((thread, error) -> fail(error));
   private final CompletableFuture<PrefixCache<T>> ready = new CompletableFuture<>();
+  private final ReadWriteLock lock = new ReentrantReadWriteLock(); // guards the visible entries
+  private final List<Change> pending = new ArrayList<>(); // since the last progress event
   private final Transport transport;
   private final String prefix;
   private final CacheOptions options;
@@ -96,18 +100,18 @@ public final class PrefixCache<T> implements AutoCloseable {
    * @throws InvalidArgumentException if the key is outside the prefix
    */
   public Optional<T> get(String key) {
-    Map<String, Entry> entries = current();
+    Entry entry = read(entries -> entries.get(key));
     if (!key.startsWith(prefix)) {
       throw Errors.invalid(
           "INVALID_KEY",
           "the key \"%s\" is outside the cached prefix \"%s\"".formatted(key, prefix));
     }
-    return Optional.ofNullable(entries.get(key)).map(decoder);
+    return Optional.ofNullable(entry).map(decoder);
   }
 
   /** Returns a copy of all entries, in the server's key order. */
   public List<Entry> entries() {
-    return current().values().stream()
+    return read(entries -> List.copyOf(entries.values())).stream()
         .map(entry -> Map.entry(entry.key().getBytes(UTF_8), entry))
         .sorted(Map.Entry.comparingByKey(Arrays::compareUnsigned))
         .map(Map.Entry::getValue)
@@ -123,7 +127,7 @@ public final class PrefixCache<T> implements AutoCloseable {
 
   /** Returns the number of keys. */
   public int size() {
-    return current().size();
+    return read(Map::size);
   }
 
   /**
@@ -142,7 +146,7 @@ public final class PrefixCache<T> implements AutoCloseable {
     source.close();
   }
 
-  private Map<String, Entry> current() {
+  private <R> R read(Function<Map<String, Entry>, R> reader) {
     Contents contents = visible;
     if (closed || transport.isClosed()) {
       throw Errors.closed(closed ? "the cache" : "the client");
@@ -150,7 +154,13 @@ public final class PrefixCache<T> implements AutoCloseable {
     if (contents == null) {
       throw failure;
     }
-    return contents.entries;
+
+    lock.readLock().lock();
+    try {
+      return reader.apply(contents.entries);
+    } finally {
+      lock.readLock().unlock();
+    }
   }
 
   /** Bypasses the client's executor, so that only its own listener can make the cache stale. */
@@ -181,10 +191,6 @@ public final class PrefixCache<T> implements AutoCloseable {
     return entries;
   }
 
-  private void applyAll(List<Change> changes) {
-    applyAll(changes.iterator());
-  }
-
   private <R> void continueAfter(CompletableFuture<R> future, Consumer<R> action) {
     future.whenComplete((result, error) ->
         serial.execute(() -> {
@@ -196,58 +202,73 @@ public final class PrefixCache<T> implements AutoCloseable {
         }));
   }
 
-  /** Pauses for each listener call, so that the listener reads the state after its change. */
-  private void applyAll(Iterator<Change> changes) {
-    while (changes.hasNext()) {
-      Runnable notification = apply(changes.next());
-      if (notification != null) {
-        continueAfter(
-            CompletableFuture.runAsync(notification, transport.executor()), _ -> applyAll(changes));
-        return;
+  /** Applies the changes of one message, and pauses until the listener has received them. */
+  private void applyAll(List<Change> changes) {
+    List<Runnable> notifications = new ArrayList<>();
+    for (Change change : changes) {
+      switch (change.kind()) {
+        case PUT, DELETED, EXPIRED, UNMATCHED -> receive(change);
+        case RESET -> {
+          pending.clear();
+          latest = new Contents();
+        }
+        case PROGRESS -> publish(notifications);
       }
     }
 
-    follow();
+    if (notifications.isEmpty()) {
+      follow();
+    } else {
+      Runnable notifyAll = () -> notifications.forEach(Runnable::run);
+      continueAfter(CompletableFuture.runAsync(notifyAll, transport.executor()), _ -> follow());
+    }
   }
 
-  /** Applies a change, and returns the task that notifies the listener, or null if none is due. */
-  private Runnable apply(Change change) {
+  /** Delays a change of the visible state, because its transaction may not be complete yet. */
+  private void receive(Change change) {
+    String key = change.key();
+    boolean valid = change.entry().filter(invalid::contains).isEmpty();
+    if (latest == visible) {
+      if (valid) {
+        pending.add(change);
+      }
+      return;
+    }
+
+    if (valid) {
+      update(key, change.entry().orElse(null));
+    } else if (visible != null && !latest.entries.containsKey(key)) {
+      // After a reset, the last valid entry is still in the visible state.
+      update(key, visible.entries.get(key));
+    }
+    checkBounds();
+  }
+
+  /** Makes the pending changes or the loaded state visible, and adds the listener's calls. */
+  private void publish(List<Runnable> notifications) {
+    lock.writeLock().lock();
+    try {
+      for (Change change : pending) {
+        Entry current = change.entry().orElse(null);
+        Entry previous = update(change.key(), current);
+        if (options.listener != null && differ(previous, current)) {
+          notifications.add(() -> notifyOf(change.key(), previous, current));
+        }
+      }
+    } finally {
+      lock.writeLock().unlock();
+    }
+    pending.clear();
+    checkBounds();
+
     Contents before = visible;
-    Entry previous = latest.entries.get(change.key());
-
-    switch (change.kind()) {
-      case PUT -> lastValid(change.entry().orElseThrow(), previous).ifPresent(this::store);
-      case DELETED, EXPIRED, UNMATCHED ->
-          latest.bytes -= sizeOf(latest.entries.remove(change.key()));
-      case RESET -> latest = new Contents();
-      case PROGRESS -> {
-        visible = latest;
-        progressNanos = System.nanoTime();
-        ready.complete(this);
-      }
+    Contents after = latest;
+    if (options.listener != null && before != null && before != after) {
+      notifications.add(() -> notifyOfReset(before.entries, after.entries));
     }
-
-    Contents after = visible;
-    boolean loading = before == null || after != latest;
-    if (options.listener == null || loading) {
-      return null;
-    }
-    if (after != before) {
-      return () -> notifyOfReset(before.entries, after.entries);
-    }
-
-    Entry current = after.entries.get(change.key());
-    return differ(previous, current) ? () -> notifyOf(change.key(), previous, current) : null;
-  }
-
-  private Optional<Entry> lastValid(Entry entry, Entry previous) {
-    if (!invalid.contains(entry)) {
-      return Optional.of(entry);
-    }
-
-    // After a reset, the last valid entry is still in the visible state.
-    return Optional.ofNullable(previous)
-        .or(() -> Optional.ofNullable(visible).map(old -> old.entries.get(entry.key())));
+    visible = after;
+    progressNanos = System.nanoTime();
+    ready.complete(this);
   }
 
   private static boolean differ(Entry previous, Entry current) {
@@ -298,12 +319,16 @@ public final class PrefixCache<T> implements AutoCloseable {
     }
   }
 
-  private void store(Entry entry) {
-    Entry previous = latest.entries.get(entry.key());
+  /** Stores an entry, or removes the key if the entry is null. Returns the previous entry. */
+  private Entry update(String key, Entry entry) {
+    Entry previous = entry == null ? latest.entries.remove(key) : latest.entries.put(key, entry);
     latest.bytes += sizeOf(entry) - sizeOf(previous);
-    checkBound("maxKeys", latest.entries.size() + (previous == null ? 1L : 0L), options.maxKeys);
+    return previous;
+  }
+
+  private void checkBounds() {
+    checkBound("maxKeys", latest.entries.size(), options.maxKeys);
     checkBound("maxBytes", latest.bytes, options.maxBytes);
-    latest.entries.put(entry.key(), entry);
   }
 
   private static long sizeOf(Entry entry) {

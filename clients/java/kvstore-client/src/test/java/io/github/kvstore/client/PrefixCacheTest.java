@@ -102,7 +102,7 @@ class PrefixCacheTest extends ScriptedCluster {
 
     stream.send(
         message("t", event(EventKind.EVENT_KIND_UNMATCHED, "x", 3), put("a", 3), put("c", 4)));
-    assertThat(seen.take()).isEqualTo("a 1>3 {a=3, b=2}");
+    assertThat(seen.take()).isEqualTo("a 1>3 {a=3, b=2, c=4}");
     assertThat(seen.take()).isEqualTo("c 0>4 {a=3, b=2, c=4}");
 
     stream.send(reset("t", put("a", 3), put("c", 5)));
