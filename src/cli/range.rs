@@ -202,8 +202,8 @@ impl Page {
 const SCAN_HELP: &str = "Each line is a JSON object that `kvstore batch` can import byte for byte:
   kvstore scan user/ > users.ndjson
   kvstore batch users.ndjson --endpoint http://other:9090
-Keys written during the scan may or may not be included. Use `--consistency snapshot` for a
-point-in-time export.
+The export shows one point in time, and fails if a node that it reads stops. With
+`--consistency linearizable` it continues at another node, but may show half of a transaction.
 Keys that expire are exported with their remaining TTL, which restarts when they are imported.
 Leases are not exported, so leased keys need `batch --lease-ttl` or `batch --skip-invalid`.
 With `--output text` each line is a key, a tab and its value.
@@ -213,6 +213,7 @@ With `--output csv` each of the --fields is a column, or else each top-level mem
 /// `kvstore scan`.
 #[derive(clap::Args)]
 #[command(after_help = SCAN_HELP)]
+#[command(mut_arg("consistency", |it| it.default_value("snapshot")))]
 pub(super) struct Scan {
     #[command(flatten)]
     which: SelectionArgs,

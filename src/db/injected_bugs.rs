@@ -101,6 +101,8 @@ pub enum Bug {
     SkippedLocks,
     /// A repeated point-in-time read ignores the locks that its first attempt did not encounter.
     IgnoredLaterLocks,
+    /// The pages of a count or an aggregation show different states.
+    JobWithoutSnapshot,
     /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,
     /// A repeated transaction or Commit returns the current values instead of those that it read.

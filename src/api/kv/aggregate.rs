@@ -1,7 +1,7 @@
 //! The `Aggregate` operation: a count that also totals fields (`router/totals/`).
 //!
-//! The page token carries the partial totals, so a node keeps no state between calls, and clients
-//! need no decimal arithmetic.
+//! The page token carries the partial totals, so a node keeps only a snapshot between calls, and
+//! clients need no decimal arithmetic.
 
 use kvstore_core::access::{Caller, Permission, allow};
 use kvstore_core::error::{Error, Reason, Result};

@@ -1,8 +1,8 @@
 //! The `Count` operation.
 //!
-//! A page token is a single key, which stays valid when shards move or split. Nodes stop at different
-//! keys, and only the matches up to the earliest stop may be counted. A node therefore returns its
-//! matching keys unless a number is likely to suffice (`router/tally.rs`).
+//! The position in a page token is a single key. Nodes stop at different keys, and only the matches up to
+//! the earliest stop may be counted. A node therefore returns its matching keys unless a number is likely
+//! to suffice (`router/tally.rs`).
 
 use kvstore_core::error::Result;
 use kvstore_core::operations::Rpc;
@@ -55,7 +55,8 @@ impl PagedRead<'_> {
             Ok(())
         };
 
-        self.read_steps(call, &mut add).await?;
+        let result = self.read_steps(call, &mut add).await;
+        result.inspect_err(|_| self.release_new_snapshot())?;
         Ok(count)
     }
 
@@ -75,7 +76,7 @@ impl PagedRead<'_> {
         call.memory.reserve_response(most, call.deadline).await?;
 
         for _ in 0..STEPS_MAX {
-            let mut page = self.next_page(step, call).await?;
+            let mut page = self.next_job_page(step, call).await?;
             consume(&mut page)?;
             if !self.has_more() || Instant::now() >= until {
                 break;

@@ -7,6 +7,7 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::Key;
 use kvstore_db::budget::Charge;
+use kvstore_db::injected_bugs::{self, Bug};
 use kvstore_db::router::{
     Filter, Freshness, PageLimits, Query, ReadPage, Router, Selection, Snapshot,
 };
@@ -35,6 +36,8 @@ pub(super) struct PagedRead<'a> {
     router: &'a Router,
     query: Query,
     freshness: Freshness,
+    /// True until the first page of a linearizable read without a snapshot has been read.
+    is_unstarted: bool,
     /// The snapshot, if this call took it.
     new_snapshot: Option<Snapshot>,
     /// The position of the last row that this call examined, unless the range has ended.
@@ -107,7 +110,7 @@ impl Api {
     ) -> Result<PagedRead<'_>> {
         let freshness = validate::freshness(consistency, &self.0.limits)?;
         let is_first = page_token.is_empty();
-        let mut query = if is_first { query } else { query.resume(page_token)? };
+        let query = if is_first { query } else { query.resume(page_token)? };
         let wants_snapshot = validate::is_snapshot(consistency);
         if wants_snapshot && !is_first && query.snapshot().is_none() {
             let message = "page_token is from a range read that did not use consistency SNAPSHOT; restart from the first page";
@@ -117,27 +120,55 @@ impl Api {
         let router = self.router(allow(&call.caller, Permission::ReadRange(query.range()))?);
         let charge = selection::charge(query.selection(), &call.memory)?;
 
-        let mut new_snapshot = None;
-        if is_first && wants_snapshot {
-            let snapshot = self.0.snapshots.take(router, &query, &call.memory, call.deadline);
-            let snapshot = Box::pin(snapshot).await?;
-            query = query.within(snapshot.id);
-            new_snapshot = Some(snapshot);
-        }
-
-        Ok(PagedRead {
+        let mut read = PagedRead {
             api: self,
             router,
             query,
             freshness,
-            new_snapshot,
+            is_unstarted: is_first && !wants_snapshot && freshness == Freshness::Linearizable,
+            new_snapshot: None,
             position: None,
             _selection: charge,
-        })
+        };
+        if is_first && wants_snapshot {
+            Box::pin(read.start_snapshot(call)).await?;
+        }
+        Ok(read)
     }
 }
 
 impl PagedRead<'_> {
+    /// Takes a snapshot, and moves to the start of the range in it.
+    async fn start_snapshot(&mut self, call: &Call) -> Result<()> {
+        let open = &self.api.0.snapshots;
+        let snapshot = open.take(self.router, &self.query, &call.memory, call.deadline).await?;
+
+        self.query = self.query.clone().within(snapshot.id);
+        self.new_snapshot = Some(snapshot);
+        self.position = None;
+        Ok(())
+    }
+
+    /// As [`Self::next_page`], for a job that adds up its pages, so that they must show one state. If
+    /// the first page is not the last, the job starts again in a snapshot. Small jobs therefore take no
+    /// snapshot, which would pause the writes of a cluster with several shards.
+    pub(super) async fn next_job_page(
+        &mut self,
+        limits: PageLimits,
+        call: &Call,
+    ) -> Result<ReadPage> {
+        if std::mem::take(&mut self.is_unstarted) {
+            let page = self.next_page(limits, call).await?;
+            if !self.has_more() || injected_bugs::is(Bug::JobWithoutSnapshot) {
+                return Ok(page);
+            }
+
+            drop(page);
+            Box::pin(self.start_snapshot(call)).await?;
+        }
+        self.next_page(limits, call).await
+    }
+
     /// Reserves memory for the response, and reads the one page that the call returns.
     pub(super) async fn only_page(&mut self, limits: PageLimits, call: &Call) -> Result<ReadPage> {
         let growth = self.query.selection().map_or(0, Selection::growth_bytes);
@@ -159,7 +190,7 @@ impl PagedRead<'_> {
     }
 
     /// Reads the call's first page, or the next page if [`Self::has_more`] is true.
-    pub(super) async fn next_page(&mut self, limits: PageLimits, call: &Call) -> Result<ReadPage> {
+    async fn next_page(&mut self, limits: PageLimits, call: &Call) -> Result<ReadPage> {
         let mut rest = self.query.clone();
         if let Some(position) = &self.position {
             rest = rest.after(position);

@@ -570,7 +570,7 @@ impl Snapshot {
 
 /// The error for a snapshot that has expired or was lost.
 pub(super) fn snapshot_gone_error() -> Error {
-    let message = "the snapshot has expired: it was idle for a minute or open for 10 minutes, its client opened too many newer snapshots, later writes made it too expensive to keep in memory, the cluster was resharded, or a node that held part of it restarted or lost the shard; start again without page_token";
+    let message = "the snapshot has expired: it was idle for a minute or open for 24 hours, its client opened too many newer snapshots, later writes made it too expensive to keep in memory, the cluster was resharded, or a node that held part of it restarted or lost the shard; start the read again, without a page token";
     Error::new(Reason::SnapshotGone, message)
 }
 

@@ -2,6 +2,7 @@
 
 use futures::TryStreamExt as _;
 use kvstore_core::access::{Permission, allow};
+use kvstore_db::injected_bugs::{self, Bug};
 use kvstore_db::shard::ChangeLogLimits;
 use kvstore_net::proto::v1::{
     BatchGetRequest, Consistency, CountRequest, Event, EventKind, FieldTest, GrantLeaseRequest,
@@ -137,6 +138,36 @@ async fn scan_and_count_continue_after_empty_pages() {
             assert_eq!(count, expected);
         }
     }
+}
+
+#[test]
+fn default_count_of_several_calls_reads_one_state() {
+    let count = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.expect("a runtime").block_on(async {
+            let bench = users().await;
+            let padding = format!("{:?}", "x".repeat(600_000));
+            for number in 0..60 {
+                store(&bench, &format!("pad/{number}"), &padding).await;
+            }
+
+            // With this many tests, two large documents exhaust the budget of a page.
+            let filter = vec![adults().remove(0); 32];
+            let mut request = CountRequest { filter, ..CountRequest::default() };
+            let mut count = 0;
+            loop {
+                let page = bench.kv().count(request.clone()).await.expect("a page").into_inner();
+                (count, request.page_token) = (count + page.count, page.next_page_token);
+                if request.page_token.is_empty() {
+                    return count;
+                }
+                store(&bench, "u/late", r#"{"age":50}"#).await;
+            }
+        })
+    };
+
+    assert_eq!(count(), 2);
+    assert_eq!(injected_bugs::with(Bug::JobWithoutSnapshot, count), 3);
 }
 
 #[tokio::test]

@@ -37,8 +37,9 @@ const SAMPLE_BYTES: usize = 256 << 10;
 /// A view expires after this long without a read.
 const IDLE_MAX: Duration = Duration::from_mins(1);
 
-/// Maximum lifetime of a view.
-const LIFE_MAX: Duration = Duration::from_mins(10);
+/// Maximum lifetime of a view. It must outlast a large export, and only stops a client that keeps
+/// reading from pinning SSTables forever.
+const LIFE_MAX: Duration = Duration::from_hours(24);
 
 /// A point-in-time view of a shard.
 pub struct View {
@@ -266,12 +267,12 @@ mod tests {
         };
         let keep = |number| try_keep(number).expect("is below the limit");
         keep(0);
-        for _ in 0..11 {
+        for _ in 0..1_599 {
             tokio::time::advance(IDLE_MAX * 9 / 10).await;
             assert!(views.get(id(0)).is_some(), "it is in use");
         }
         keep(1);
-        tokio::time::advance(IDLE_MAX / 2).await;
+        tokio::time::advance(IDLE_MAX * 19 / 20).await;
         assert!(views.get(id(0)).is_none(), "its life is over");
         assert!(views.get(id(1)).is_some(), "it is young");
         tokio::time::advance(IDLE_MAX).await;

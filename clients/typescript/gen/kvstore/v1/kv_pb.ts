@@ -5630,7 +5630,7 @@ export enum Consistency {
   /**
    * Linearizable, and reads one point-in-time snapshot across all shards and all pages of a Range
    * or Scan. The snapshot is released after the last page, after one minute without a request, or
-   * after 10 minutes in total. Requesting another page then returns FAILED_PRECONDITION with reason
+   * after 24 hours in total. Requesting another page then returns FAILED_PRECONDITION with reason
    * SNAPSHOT_GONE, and the read must be restarted.
    *
    * @generated from enum value: CONSISTENCY_SNAPSHOT = 4;
