@@ -140,8 +140,12 @@ impl Invariants {
                 self.record.violate(what);
             }
         }
+
         // A replica that is missing from a running node must have been erased, because a node opens
-        // all of its replicas before it counts as running.
+        // all of its replicas before it counts as running. Only a migration keeps them closed.
+        if running.node.awaits_migration() {
+            return;
+        }
         let gone =
             self.replicas.iter().filter(|(replica, on)| **on == node && !here.contains(replica));
         self.erased.extend(gone.map(|(replica, _)| *replica));
