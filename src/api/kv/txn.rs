@@ -69,6 +69,7 @@ impl Api {
     ) -> Result<impl Future<Output = Result<(ResponseContext, TxnOutcome)>> + use<>> {
         self.check_serving()?;
         let limits = self.limits();
+        let has_writes = written(&request).next().is_some();
         let TxnRequest { conditions, operations, otherwise, request_id, comment: _ } = request;
         validate::batch_entries(
             conditions.len() + operations.len() + otherwise.len(),
@@ -86,7 +87,8 @@ impl Api {
             found_bytes_max: limits.page_bytes as u64,
         };
         validate::batch_size(0, txn.size_bytes(), limits)?;
-        let request_id = call.request_id(request_id.as_deref())?;
+        // Reads are idempotent, and recording their documents would let a reader fill the disk.
+        let request_id = call.request_id(request_id.as_deref())?.filter(|_| has_writes);
 
         let context = ResponseContext::of(&txn);
         let router = self.router_for(&mut txn, call)?.attributed(attribution?);

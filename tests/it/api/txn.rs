@@ -82,6 +82,23 @@ async fn retry_with_the_same_id_is_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_read_only_transaction_reads_again() {
+    let node = TestNode::start().await;
+    let mut client = node.client().await;
+    let large = json!("x".repeat(100_000)).to_string();
+
+    for (id, first) in [("small", "1"), ("large", &large)] {
+        let read = json!({"operations": [{"get": {"key": "a"}}], "requestId": id});
+        for value in [first, "2"] {
+            client.put(put("a", value)).await.expect("stored");
+            let (status, answer) = post(&node, &read).await;
+            assert_eq!(status, 200, "{answer}");
+            assert_eq!(answer["results"][0]["get"]["item"]["value"], value);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cross_shard_transaction_is_atomic() {
     let node =
         TestNode::with(&["kvstore.hash-ring.shards=8", "kvstore.hash-ring.split-at-start=true"])
