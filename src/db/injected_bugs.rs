@@ -105,7 +105,7 @@ pub enum Bug {
     JobWithoutSnapshot,
     /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,
-    /// A repeated transaction or Commit returns the current values instead of those that it read.
+    /// A retried transaction or Commit returns the current values instead of the original values.
     RereadAfterCommit,
     /// Locks expire after a timeout, regardless of the primary shard's decision.
     ExpiredLocks,

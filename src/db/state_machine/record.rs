@@ -20,10 +20,10 @@
 //!
 //! Kinds: `1` JSON text, `2` raw bytes. Outcome tags: `1` put, version (8); `2` delete, deleted
 //! (1); `3` put many, count (4); `4` mismatch, expected and actual version (8 each); `5`
-//! transaction, its outcome (slice) without the documents that it read; `6` delete many, keys
-//! processed and keys deleted (4 each), newest version to delete (8); `7` lease grant, id (8);
-//! `8` a merged record, see `coverage.rs`. From cluster version 8, the flag `80` in the tags `3` and
-//! `5` marks a complete record; see [`RecordedOutcome::is_complete`].
+//! transaction, its outcome (slice); `6` delete many, keys processed and keys deleted (4 each),
+//! newest version to delete (8); `7` lease grant, id (8); `8` a merged record, see `coverage.rs`.
+//! From cluster version 8, the flag `80` in the tags `3` and `5` marks a complete record. Only a
+//! complete record has the documents that a transaction read; see [`RecordedOutcome::is_complete`].
 //!
 //! Numbers are little-endian, and tags are never renumbered. Older request rows lack the
 //! fingerprint or the key hash, and the request rows of batch puts have no key hash. The engine
@@ -330,8 +330,8 @@ impl RecordedOutcome {
         !self.is_complete && matches!(&self.outcome, Outcome::Txn(it) if it.found_bytes().is_some())
     }
 
-    /// Returns true if the row is the incomplete record of a batch put whose keys a split has
-    /// distributed over several shards.
+    /// Returns true if the row is the incomplete record of a batch put that became a cross-shard
+    /// batch in a resharding.
     pub(crate) const fn is_of_split_batch(&self) -> bool {
         self.fingerprint.is_none() && matches!(self.outcome, Outcome::PutMany { .. })
     }

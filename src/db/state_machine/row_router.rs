@@ -10,7 +10,7 @@
 //!
 //! The record of a batch put covers the source's slice. A target within that slice receives the record,
 //! and any other target a [`Coverage`]. A record from before cluster version 8 may have the fingerprint
-//! of only a part, which is dropped if a retry would arrive in smaller parts.
+//! of only one part. The router drops that fingerprint if the new layout divides the part.
 
 use std::ops::RangeInclusive;
 
