@@ -101,6 +101,10 @@ pub enum Bug {
     SkippedLocks,
     /// A repeated point-in-time read ignores the locks that its first attempt did not encounter.
     IgnoredLaterLocks,
+    /// A cross-shard read ignores the transactions that run between its reads of two shards.
+    IgnoredConcurrentTxns,
+    /// A write whose deadline passes after it was proposed is reported as not applied.
+    TimeoutAsRejection,
     /// The pages of a count or an aggregation show different states.
     JobWithoutSnapshot,
     /// A transaction is aborted in some participants although its primary shard may commit it.

@@ -247,8 +247,9 @@ impl Api {
             let most = self.read_bytes(keys.len(), false);
             call.memory.reserve_response(most, call.deadline).await?;
 
+            // Under contention, any batch read may become a transaction.
+            let router = router.charging(call.memory.account());
             let items = if validate::is_snapshot(request.consistency) {
-                let router = router.charging(call.memory.account());
                 Box::pin(router.snapshots().read_keys_atomically(
                     keys,
                     limits.page_bytes,

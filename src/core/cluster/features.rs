@@ -31,6 +31,8 @@ pub enum Capability {
     /// The record of a request id has the documents that a transaction read, and identifies the
     /// entire batch of which a shard stored a part.
     CompleteRecords,
+    /// Read responses report recent cross-shard writes, so that cross-shard reads are atomic.
+    AtomicReads,
 }
 
 impl Capability {
@@ -40,7 +42,8 @@ impl Capability {
             Self::StrictKeepTtl
             | Self::ShrinkingWrites
             | Self::ResumableCopies
-            | Self::CompleteRecords => 8,
+            | Self::CompleteRecords
+            | Self::AtomicReads => 8,
         }
     }
 }

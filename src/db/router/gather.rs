@@ -67,6 +67,8 @@ pub(super) struct GatherResult<T> {
     pub(super) left: BTreeSet<ShardId>,
     /// Transaction locks that the reads encountered.
     pub(super) locks: BTreeSet<EncounteredLock>,
+    /// For each shard that reported it, the log index of the last cross-shard write to the read's keys.
+    pub(super) written_at: BTreeMap<ShardId, u64>,
     /// The snapshot id that has replaced the request's id, if taking a view was retried.
     pub(super) renewed_id: Option<Uuid>,
     /// The last error about each shard.
@@ -134,6 +136,7 @@ impl Router {
             result: Vec::new(),
             left: shards,
             locks: BTreeSet::new(),
+            written_at: BTreeMap::new(),
             renewed_id: None,
             why: BTreeMap::new(),
         };
@@ -149,9 +152,10 @@ impl Router {
             cover,
         };
 
-        let GatherResult { result, left, locks, renewed_id, why } = search.run().await?;
+        let GatherResult { result, left, locks, written_at, renewed_id, why } =
+            search.run().await?;
         let result = result.into_iter().map(|it| read.response(it)).collect::<Result<_>>()?;
-        Ok(GatherResult { result, left, locks, renewed_id, why })
+        Ok(GatherResult { result, left, locks, written_at, renewed_id, why })
     }
 
     /// Returns the cover if a read of that many `shards` should use it. A leader has the lowest
@@ -368,8 +372,13 @@ impl ScatterGather<'_> {
         answer: Result<ReadResponse>,
     ) -> Result<()> {
         match answer {
-            Ok(ReadResponse { result, missing, locks }) => {
+            Ok(ReadResponse { result, missing, locks, txn_indexes }) => {
                 self.found.locks.extend(locks);
+                for (shard, indexes) in txn_indexes {
+                    self.found.written_at.insert(shard, indexes.of_read);
+                    self.router.shard_of_id(shard)?.learn_index(indexes.of_shard);
+                }
+
                 for shard in shards {
                     if missing.iter().all(|missing| missing.shard != *shard) {
                         self.found.left.remove(shard);

@@ -16,6 +16,7 @@
 //! Used by `api/`.
 
 mod advice;
+mod atomic_reads;
 pub(crate) mod batch;
 pub mod catalogs;
 mod components;
@@ -39,7 +40,6 @@ mod offload;
 mod ordered;
 mod page_tokens;
 mod plan;
-mod point_in_time;
 pub(crate) mod query;
 pub(crate) mod quotas;
 pub(crate) mod reads;
@@ -103,6 +103,7 @@ pub use self::watch::{
     BatchKey, ChangeBatch, EventBatch, Filter, Start, WatchId, WatchMessage, WatchOptions,
     WatchSet, WatchSetUpdate, WatchUpdate, Watcher, Watches, is_transient,
 };
+use crate::injected_bugs::{self, Bug};
 use crate::raft::write_order::Turn;
 pub use crate::shard::Freshness;
 use crate::shard::Shard;
@@ -219,7 +220,8 @@ impl Router {
         Command { change, request_id, attribution: self.attribution.clone() }
     }
 
-    fn has_capability(&self, capability: Capability) -> bool {
+    /// True if this node knows that all nodes understand `capability`.
+    pub fn has_capability(&self, capability: Capability) -> bool {
         self.base_route().node_settings().is_some_and(|it| it.has_capability(capability))
     }
 
@@ -297,6 +299,9 @@ impl Router {
 pub async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
     match timeout_at(deadline, &mut ticket).await {
         Ok(answer) => answer,
+        Err(_) if injected_bugs::is(Bug::TimeoutAsRejection) => {
+            Err(Error::new(Reason::NoLeader, "the write was not applied"))
+        }
         Err(_) => Err(ticket.give_up()),
     }
 }

@@ -19,7 +19,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kvstore_core::cluster::INDEX_FIELDS_MAX;
 use kvstore_core::error::{Error, Reason, Result};
-use kvstore_core::types::{KEY_BYTES_MAX, beyond_prefix};
+use kvstore_core::types::{KEY_BYTES_MAX, Key, beyond_prefix};
 use kvstore_json::SORT_KEY_BYTES_MAX;
 use kvstore_storage::engine::{Direction, KeyRange};
 use kvstore_storage::util::coding::Cursor;
@@ -303,6 +303,20 @@ impl Query {
             }
         }
         self
+    }
+
+    /// Returns a query of the keys on which a page depends that ends at `last`. That is the entire range
+    /// for the last page, and for an ordered query, because a write can move any key into its page.
+    pub(super) fn examined(&self, last: Option<&Key>) -> Self {
+        let (mut start, mut end) = (self.start.clone(), self.end.clone());
+        if let Some(last) = last.filter(|_| !self.is_ordered()) {
+            let rest = self.clone().after(last.as_bytes());
+            match self.direction {
+                Direction::Forward => end = end.into_iter().chain([rest.start]).min(),
+                Direction::Reverse => start = start.max(rest.end.unwrap_or_default()),
+            }
+        }
+        Self::of_bounds(start, end, self.direction, true)
     }
 
     /// Lets the router return a page's items in [`super::ReadPage::encoded_items`].

@@ -12,6 +12,7 @@ use kvstore_storage::util::blocking::without_disk;
 use tokio::time::{Instant, timeout_at};
 
 use super::Router;
+use super::atomic_reads::{locks_of_page, range_readers};
 use super::gather::is_unreadable;
 use super::key_history::reads::local_versions;
 use super::merge::{self, ReadItem, ReadPage};
@@ -30,7 +31,7 @@ use crate::shard::key_history::query::VersionPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::tenant_reads::QuotaReading;
 use crate::shard::usage::UsageReport;
-use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader};
+use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard};
 
 /// Reads of up to this many documents or changes run inline instead of on the blocking thread pool,
 /// unless they need the disk.
@@ -52,13 +53,13 @@ impl Router {
             positions.entry(slices.shard_of(key.as_bytes())).or_default().push(position);
         }
         let shards = (slices, positions.keys().copied().collect());
-        let is_point_in_time = positions.len() == 1 && unread.len() > 1;
+        let has_several_keys = unread.len() > 1;
 
         let keys = std::mem::take(unread);
         let positions = positions.into_iter().collect();
         let request = Read::documents(KeyBatch { keys, positions, bytes_max });
-        let result = if is_point_in_time {
-            self.transactions().gather_at_one_time(&request, &shards, freshness, deadline).await
+        let result = if has_several_keys {
+            self.transactions().gather_atomically(&request, &shards, freshness, deadline).await
         } else {
             self.transactions()
                 .gather_resolved(&request, &shards, freshness, deadline)
@@ -105,29 +106,12 @@ impl Router {
                 Some(page) => page,
                 // Boxed, so that the fast path does not pay for this large future.
                 None => {
-                    Box::pin(self.gathered_page(slices, &query, limits, freshness, deadline)).await
+                    Box::pin(self.atomic_page(slices, &query, limits, freshness, deadline)).await
                 }
             };
             if !self.raced_with_switch(slices, &page) {
                 return page;
             }
-        }
-    }
-
-    /// The general path of [`Self::merged_page`].
-    async fn gathered_page(
-        &self,
-        slices: ShardMap,
-        query: &Query,
-        limits: PageLimits,
-        freshness: Freshness,
-        deadline: Instant,
-    ) -> Result<ReadPage> {
-        let shards = slices.shards_in([query.range()]);
-        if shards.len() == 1 {
-            self.page_at_one_time((slices, shards), query, limits, freshness, deadline).await
-        } else {
-            self.page_of((slices, shards), query.clone(), limits, freshness, deadline).await
         }
     }
 
@@ -252,8 +236,9 @@ impl Router {
                 self.count_reads(handles).map(|()| ReadResult::Documents(documents))
             }
             ReadRequest::Page { query, limits } => {
-                let readers = range_readers(query, handles, &mut locks)?;
+                let (readers, locked) = range_readers(query, handles)?;
                 let page = merge::page(&readers, query, *limits)?;
+                locks = locks_of_page(query, &page, &readers, locked)?;
                 self.count_reads(handles).map(|()| self.page_result(page, query))
             }
             ReadRequest::Figures => {
@@ -346,12 +331,12 @@ impl Router {
             return Ok(None);
         }
 
-        let mut locks = Vec::new();
-        let readers = range_readers(query, handles, &mut locks)?;
+        let (readers, locked) = range_readers(query, handles)?;
         let Some(page) = merge::short_page(&readers, query, limits)? else {
             return Ok(None);
         };
 
+        let locks = locks_of_page(query, &page, &readers, locked)?;
         self.count_reads(handles)?;
         Ok(Some((self.page_result(page, query), locks)))
     }
@@ -410,7 +395,7 @@ impl Router {
     }
 
     /// Returns the documents under `keys` in request order, omitting missing keys. Unless the read
-    /// is stale, it sees one point in time if all keys are in one shard.
+    /// is stale, it is atomic (`atomic_reads.rs`).
     ///
     /// # Errors
     ///
@@ -433,7 +418,7 @@ impl Router {
     }
 
     /// Returns one page of `query`, in order. The page may be smaller than `limits` even if more
-    /// items follow. Unless the read is stale, it sees one point in time if the range is in one shard.
+    /// items follow. Unless the read is stale, it is atomic (`atomic_reads.rs`).
     ///
     /// # Errors
     ///
@@ -517,24 +502,25 @@ impl Router {
         let read = async {
             if matches!(**request, ReadRequest::Counts) {
                 let counts = Box::pin(self.read_counts(request, &handles, deadline)).await?;
-                return Ok((counts, Vec::new()));
+                return Ok((counts, Vec::new(), Vec::new()));
             }
-            let (result, mut locks) = self.read_handles(request, &handles).await?;
+            let (result, locks) = self.read_handles(request, &handles).await?;
             if freshness == Freshness::Stale {
-                locks.clear();
+                return Ok((result, Vec::new(), Vec::new()));
             }
-            Ok::<_, Error>((result, locks))
+            let txn_indexes = self.txn_indexes(request, &result, &handles);
+            Ok::<_, Error>((result, locks, txn_indexes))
         };
         let read = read.await;
 
         // If a replica was closed or replaced during the read, the caller must read elsewhere.
         let was_closed = handles.iter().any(|(_, handle)| handle.check_open(freshness).is_err());
-        let (result, locks) = match read {
+        let (result, locks, txn_indexes) = match read {
             read if was_closed
                 || read.is_err() && handles.iter().any(|(id, it)| !self.holds(*id, it)) =>
             {
                 missing.extend(handles.iter().map(|(id, _)| self.missing(*id)));
-                (self.result_without_shards(request), Vec::new())
+                (self.result_without_shards(request), Vec::new(), Vec::new())
             }
             Err(error) => {
                 // Log the error here, because the caller discards it if the read succeeds on
@@ -546,7 +532,7 @@ impl Router {
             }
             Ok(read) => read,
         };
-        Ok(ReadResponse { result, missing, locks })
+        Ok(ReadResponse { result, missing, locks, txn_indexes })
     }
 }
 
@@ -594,22 +580,6 @@ impl ReadRequest {
             }
         }
     }
-}
-
-/// Returns a reader for each shard, and adds the locks in the query's range to `locks`. For an
-/// ordered query that is the original range, because a write can move any key into the page.
-fn range_readers(
-    query: &Query,
-    handles: &[(ShardId, ReadHandle)],
-    locks: &mut Vec<EncounteredLock>,
-) -> Result<Vec<ShardReader>> {
-    let mut readers = Vec::with_capacity(handles.len());
-    for (id, handle) in handles {
-        let (reader, found) = handle.range_reader(query.range())?;
-        readers.push(reader);
-        locks.extend(EncounteredLock::all(*id, found));
-    }
-    Ok(readers)
 }
 
 fn read_documents(

@@ -28,9 +28,9 @@
 //! | bytes | contents |
 //! |---|---|
 //! | 0 | version, `1` |
-//! | 1 | kind: `0` error, `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot views, `7` counts; plus 128 if the read encountered locks |
+//! | 1 | kind: `0` error, `1` documents, `2` page, `3` statistics, `4` changes, `5` decisions, `6` snapshot views, `7` counts; plus 128 if the read encountered locks, and from cluster version 8 plus 64 if it has transaction indexes |
 //! | error | reason, message (slices), retry delay in milliseconds (varint, 0: none), number of metadata entries (varint), each name and value (slices) |
-//! | other kinds | number of unserved shards (varint), each: shard id (varint), its leader (slice, empty: unknown); the encountered locks, if any (`locks.rs`); number of results (varint), each as below |
+//! | other kinds | number of unserved shards (varint), each: shard id (varint), its leader (slice, empty: unknown); the encountered locks and the transaction indexes, if any (`locks.rs`); number of results (varint), each as below |
 //! | document | position of its key in the request (varint), version (varint), ttl in seconds (varint, 0: none), value |
 //! | page | see `pages.rs` |
 //! | index catalog (kind `11`) | its row (slice), see `state_machine/indexes/rows.rs` |
@@ -72,7 +72,10 @@ use kvstore_core::types::{LeaseId, ShardId, Value, Version};
 use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 pub(super) use self::locks::{Decisions, EncounteredLock};
-use self::locks::{put_decisions, put_ids, put_locks, read_decisions, read_ids, read_locks};
+use self::locks::{
+    put_decisions, put_ids, put_locks, put_txn_indexes, read_decisions, read_ids, read_locks,
+    read_txn_indexes,
+};
 pub(crate) use self::messages::CountedShard;
 pub use self::messages::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, ShardChanges, ShardStatistics,
@@ -112,6 +115,9 @@ const USAGE: u8 = 27;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
+
+/// Flag in the kind byte of a response that lists transaction indexes.
+const WITH_TXN_INDEXES: u8 = 0x40;
 
 const NO_VALUE: u8 = 0;
 const JSON: u8 = 1;
@@ -305,7 +311,7 @@ pub fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
             buffer.push(ERROR);
             put_error(&mut buffer, error);
         }
-        Ok(ReadResponse { result, missing, locks }) => {
+        Ok(ReadResponse { result, missing, locks, txn_indexes }) => {
             let kind = match result {
                 ReadResult::Documents(_) => DOCUMENTS,
                 ReadResult::Page(_) => PAGE,
@@ -324,6 +330,7 @@ pub fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Taken(_) => SNAPSHOT,
                 ReadResult::Exported(_) => EXPORTED,
             };
+            let kind = if txn_indexes.is_empty() { kind } else { kind | WITH_TXN_INDEXES };
             buffer.push(if locks.is_empty() { kind } else { kind | WITH_LOCKS });
 
             put_count(&mut buffer, missing.len());
@@ -333,6 +340,9 @@ pub fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
             }
             if !locks.is_empty() {
                 put_locks(&mut buffer, locks);
+            }
+            if !txn_indexes.is_empty() {
+                put_txn_indexes(&mut buffer, txn_indexes);
             }
             put_result(&mut buffer, result);
         }
@@ -370,8 +380,10 @@ pub fn decode_response(bytes: &Bytes) -> Option<Result<ReadResponse>> {
             })?;
             let has_locks = kind & WITH_LOCKS != 0;
             let locks = if has_locks { read_locks(&mut cursor)? } else { Vec::new() };
-            let result = read_result(kind & !WITH_LOCKS, bytes, &mut cursor)?;
-            Ok(ReadResponse { result, missing, locks })
+            let has_indexes = kind & WITH_TXN_INDEXES != 0;
+            let txn_indexes = if has_indexes { read_txn_indexes(&mut cursor)? } else { Vec::new() };
+            let result = read_result(kind & !(WITH_LOCKS | WITH_TXN_INDEXES), bytes, &mut cursor)?;
+            Ok(ReadResponse { result, missing, locks, txn_indexes })
         }
     };
     cursor.is_empty().then_some(answer)

@@ -517,7 +517,10 @@ impl<'a> Snapshots<'a> {
                 return found;
             }
             if injected_bugs::is(Bug::TornSnapshotAtSplit) {
-                return self.router.read_keys(keys, bytes_max, fresh, deadline).await;
+                let reads = keys
+                    .into_iter()
+                    .map(|it| self.router.read_keys(vec![it], bytes_max, fresh, deadline));
+                return Ok(Box::pin(futures::future::try_join_all(reads)).await?.concat());
             }
             slices = self.router.slices();
         }

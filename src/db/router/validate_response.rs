@@ -155,6 +155,9 @@ fn served_shards(
     if !answer.locks.iter().all(|lock| served.contains(&lock.shard)) {
         return Err("a lock belongs to a shard that was not requested or not served");
     }
+    if !answer.txn_indexes.iter().all(|(shard, _)| served.contains(shard)) {
+        return Err("a log index belongs to a shard that was not requested or not served");
+    }
 
     Ok(served)
 }

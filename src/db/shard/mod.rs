@@ -186,12 +186,14 @@ pub struct Shard {
     id: ShardId,
     route: Arc<ShardRoute>,
     reads: Arc<AtomicU64>,
+    /// The highest log index that a response of this shard has reported as committed.
+    known_index: Arc<AtomicU64>,
 }
 
 impl Shard {
     /// Creates a handle to shard `id`, reached through `route`.
     pub fn new(id: ShardId, route: Arc<ShardRoute>) -> Self {
-        Self { id, route, reads: Arc::default() }
+        Self { id, route, reads: Arc::default(), known_index: Arc::default() }
     }
 
     /// Returns the shard's id.

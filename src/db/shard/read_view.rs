@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kvstore_core::error::Result;
 use kvstore_storage::engine::{KeyRange, Reader};
 
-use super::{ReadDocument, ReadHandle, Shard, ShardReader, document, seconds_left};
+use super::{ReadDocument, ReadHandle, Shard, ShardReader, Source, document, seconds_left};
 use crate::raft::state::views::View;
-use crate::state_machine::locks::{Lock, ResolvedIntent, lock_of, visit_locks};
+use crate::state_machine::locks::{Lock, ResolvedIntent, lock_of, locks_in, visit_locks};
 use crate::state_machine::record::{self, RowKey};
 
 impl ReadHandle {
@@ -90,7 +91,30 @@ impl ReadHandle {
     }
 }
 
+impl ShardReader {
+    /// Returns one lock for each transaction that may write to `range` in this reader's state.
+    pub(crate) fn locks_in(&self, range: KeyRange<'_>) -> Result<Vec<Lock>> {
+        match &self.source {
+            Source::Engine(engine) => locks_in(&**engine, range),
+            Source::View(view) => locks_in(view.reader(), range),
+        }
+    }
+}
+
 impl Shard {
+    /// Returns a log index that this node knows to be committed.
+    pub(crate) fn known_index(&self) -> u64 {
+        self.known_index.load(Ordering::Acquire)
+    }
+
+    /// Records that the entry `index` is committed.
+    pub(crate) fn learn_index(&self, index: u64) {
+        // Most responses repeat the index, and a load does not invalidate other cores' caches.
+        if index > self.known_index() {
+            self.known_index.fetch_max(index, Ordering::AcqRel);
+        }
+    }
+
     /// Reads `keys` from one state of the shard. For each key that exists, calls `visit` with the
     /// key's index in `keys` and its document. Returns the locks of the transactions that may write
     /// one of the keys.

@@ -34,6 +34,7 @@ use kvstore_core::error::Error;
 use kvstore_storage::engine::{BATCH_BYTES_MAX, Reader, VALUE_BYTES_MAX, WriteBatch};
 use kvstore_storage::util::time::Timestamp;
 
+use super::cross_shard_keys::CrossShardKeys;
 use super::disk_cost::{RewriteCost, rewrite_cost};
 use super::etcd::replay::is_replay;
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
@@ -65,6 +66,7 @@ pub(crate) struct EntryEffect {
     /// The commands that need more disk space than their size implies.
     pub(crate) rewrites: Vec<RewriteCost>,
     pub(crate) tenants: ChangedTenants,
+    pub(crate) cross_shard_keys: CrossShardKeys,
 }
 
 /// An engine read that failed while an entry was applied, or an exceeded [`MemoryPlan`].
@@ -93,6 +95,7 @@ impl EntryEffect {
             limit: None,
             rewrites: Vec::new(),
             tenants: Some(Vec::new()),
+            cross_shard_keys: CrossShardKeys::default(),
         }
     }
 }
@@ -210,11 +213,20 @@ pub(crate) fn apply_entry_with<'c>(
         debug_assert_eq!(outcomes.len(), commands.count(), "each command has one outcome");
         debug_assert_eq!(limit.is_some(), outcomes.contains(&Outcome::TooLarge));
 
+        let cross_shard_keys = std::mem::take(&mut applying.cross_shard_keys);
         let (mut batch, head, tenants) = applying.finish(head);
         if !injected_bugs::is(Bug::UnboundedEntry) {
             batch.lift_size_limit();
         }
-        return Ok(EntryEffect { batch, head, outcomes, limit, rewrites, tenants });
+        return Ok(EntryEffect {
+            batch,
+            head,
+            outcomes,
+            limit,
+            rewrites,
+            tenants,
+            cross_shard_keys,
+        });
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod change_log;
 pub mod copied_history;
 pub mod copied_leases;
 mod coverage;
+pub(crate) mod cross_shard_keys;
 mod delete_many;
 pub(crate) mod disk_cost;
 mod documents;
@@ -59,6 +60,7 @@ use kvstore_storage::util::time::Timestamp;
 
 use self::change_log::ChangeLogWriter;
 pub use self::change_log::{ChangeLogBounds, Changes, read_changes};
+use self::cross_shard_keys::CrossShardKeys;
 use self::documents::DocumentWrite;
 pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, apply_entry_with};
 use self::entry_batch::EntryBatch;
@@ -183,6 +185,7 @@ struct CommandBatch<'a> {
     index_work: IndexWork,
     history_work: HistoryWork,
     quota_work: QuotaWork,
+    cross_shard_keys: CrossShardKeys,
     rules: EntryRules,
     /// The large documents that were read from `engine`, which returns even a version only by
     /// reading the whole row.
@@ -218,6 +221,7 @@ impl<'a> CommandBatch<'a> {
             index_work: IndexWork::default(),
             history_work: HistoryWork::default(),
             quota_work: QuotaWork::default(),
+            cross_shard_keys: CrossShardKeys::default(),
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
             forgets: false,

@@ -245,6 +245,7 @@ impl CommandBatch<'_> {
 
             for write in std::mem::take(&mut held.writes[usize::from(!decided.succeeded)]) {
                 self.apply_intent(&write, &held, time)?;
+                self.cross_shard_keys.add(&write.key);
                 written.insert(write.key);
             }
         }
@@ -418,6 +419,11 @@ impl CommandBatch<'_> {
         let committed = matches!(outcome, TxnOutcome::Done { .. });
         let time = if committed { self.command_time() } else { None };
         if committed {
+            let operations = primary_branch(commit, outcome.succeeded()).flatten();
+            for operation in operations.filter(|it| !matches!(it, Operation::Get { .. })) {
+                self.cross_shard_keys.add(operation.key());
+            }
+
             let votes = commit.votes.clone();
             let outcome = outcome.clone().without_found();
             let decision =

@@ -62,6 +62,20 @@ fn read_that_ignores_later_locks_is_found() {
 
 #[test]
 #[ignore = "long"]
+fn read_that_ignores_concurrent_transactions_is_found() {
+    let run = |seed| run_with(seed, Full, workloads::of_atomicity);
+    assert_found_by(Bug::IgnoredConcurrentTxns, run, 0, &["in a default"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn timeout_that_is_reported_as_a_rejection_is_found() {
+    let run = |seed| run_with(seed, Full, workloads::of_atomicity);
+    assert_found_by(Bug::TimeoutAsRejection, run, 0, &["was rejected, but applied"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn rejected_batch_retry_after_the_split_is_found() {
     assert_found(Bug::BatchRetryAfterSplit, UntilSplit, 2, &["INVALID_REQUEST_ID"]);
 }

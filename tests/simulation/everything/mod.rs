@@ -91,6 +91,7 @@ const RARE_EVENTS: &[&str] = &[
     "retry: at a restarted node",
     "retry: after a restore",
     "watch: reset",
+    "bank: default read",
     "causality: count",
     "causality: range",
     "causality: scan",

@@ -14,7 +14,8 @@
 //! * the backfill, sweep and adoption of history policies (`history_policies`)
 //! * the lag of quotas, also through outages and reshardings (`quotas`)
 //! * operations within one key group (`key_groups`)
-//! * point-in-time reads of one shard under cross-shard transactions (`causality`)
+//! * point-in-time reads of one shard under cross-shard transactions (`causality`), and atomic
+//!   reads of several shards (`atomic_reads`)
 //! * leases through outages and the split (`leases`)
 //! * partially failed batches (`torn`)
 //! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
@@ -32,6 +33,7 @@
 //! * watchers that mirror the store under the same faults (`watch_mirror`)
 //! * groups that quiesce between calls, under the same faults (`quiescence`)
 
+mod atomic_reads;
 mod causality;
 mod cold_reads;
 mod corruption;

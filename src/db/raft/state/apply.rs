@@ -36,6 +36,7 @@ use super::lookahead::Lookahead;
 use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
 use super::{ReplicaState, long_entries, rows, to_io};
 use crate::injected_bugs::{self, Bug};
+use crate::state_machine::cross_shard_keys::CrossShardKeys;
 use crate::state_machine::disk_cost::RewriteCost;
 use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::quotas::ChangedTenants;
@@ -106,6 +107,7 @@ pub(crate) struct StagedBatch {
     large: Option<LargeEntry>,
     head: ShardHeader,
     tenants: ChangedTenants,
+    cross_shard_keys: CrossShardKeys,
     commands: u64,
     /// The ids of the consistency checks among the commands.
     checks: Vec<u64>,
@@ -120,10 +122,21 @@ impl StagedBatch {
         checks: Vec<u64>,
         rules: EntryRules,
     ) -> (Self, Outcomes) {
-        let EntryEffect { batch, head, outcomes, limit, rewrites, tenants } = effect;
+        let EntryEffect { batch, head, outcomes, limit, rewrites, tenants, cross_shard_keys } =
+            effect;
         let commands = outcomes.len() as u64;
         debug_assert!(checks.len() <= outcomes.len(), "each consistency check is a command");
-        let staged = Self { batch, large: None, head, tenants, commands, checks, rewrites, rules };
+        let staged = Self {
+            batch,
+            large: None,
+            head,
+            tenants,
+            cross_shard_keys,
+            commands,
+            checks,
+            rewrites,
+            rules,
+        };
         (staged, Outcomes(outcomes, limit))
     }
 }
@@ -411,6 +424,7 @@ impl ReplicaState {
         assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
         drop(progress);
 
+        self.recent_txns.record(last.index, &staged.cross_shard_keys);
         self.locked.before_write(staged.head.unfinished.held > 0);
         generation.counter.track(&staged.batch, write)?;
 

@@ -45,6 +45,7 @@ mod large_entries;
 mod lock_flag;
 pub(crate) mod long_entries;
 mod lookahead;
+pub(crate) mod recent_txns;
 mod rows;
 mod salvage;
 mod snapshot;
@@ -87,6 +88,7 @@ use self::hash::PendingChecks;
 pub(crate) use self::hash::StateHasher;
 pub use self::hash::state_hash;
 use self::lock_flag::LockFlag;
+use self::recent_txns::RecentTxns;
 pub use self::salvage::SalvagedNode;
 pub use self::snapshot::{ReceivedSnapshot, SnapshotBuilder, SnapshotData};
 pub use self::stored_replicas::{StoredReplica, StoredReplicas};
@@ -142,6 +144,7 @@ pub struct ReplicaState {
     /// True if a split has closed the shard to writes and linearizable reads.
     closed: AtomicBool,
     locked: LockFlag,
+    pub(crate) recent_txns: RecentTxns,
     /// A cluster version that every node supports, which selects the rules of new entries.
     rules_version: AtomicU32,
     /// True if the shard belongs to a cluster in etcd mode.
@@ -197,6 +200,7 @@ impl ReplicaState {
 
         let generation = Generation::open(&*environment, number, name)?;
         let head = generation.progress.lock().head.clone();
+        let applied = generation.progress.lock().applied.last_log_id;
 
         Ok(Arc::new(Self {
             group,
@@ -208,6 +212,7 @@ impl ReplicaState {
             writes: AtomicU64::new(0),
             closed: AtomicBool::new(!head.is_open()),
             locked: LockFlag::new(head.unfinished.held > 0),
+            recent_txns: RecentTxns::new(applied.map_or(0, |applied| applied.index)),
             rules_version: AtomicU32::new(0),
             requires_etcd_mode: AtomicBool::new(false),
             snapshot_lacks_space: AtomicBool::new(false),

@@ -223,6 +223,7 @@ impl ReplicaState {
         self.closed.fetch_or(!is_open, Ordering::AcqRel);
         let is_locked = head.unfinished.held > 0;
         self.locked.before_write(is_locked);
+        self.recent_txns.record_all(covers.map_or(0, |last| last.index));
         let old = self.current.swap(generation);
         self.closed.store(!is_open, Ordering::Release);
         self.locked.after_write(is_locked);

@@ -1,9 +1,10 @@
-//! Wire format of cross-shard transaction state in read responses: encountered locks and commit
-//! decisions.
+//! Wire format of cross-shard transaction state in read responses: encountered locks, recent
+//! writes and commit decisions.
 //!
 //! | item | bytes |
 //! |---|---|
 //! | lock | shard, primary shard (varints), id (16), prepare number, commit deadline (varints) |
+//! | transaction indexes of a shard | shard, the log index for the read's keys, that for all keys (varints) |
 //! | decisions of a shard | shard, its clock before and after the lookup (varints), number of committed transactions (varint), each: id (16), verdict, prepare numbers |
 //! | verdict | flags (1): bit 0 succeeded, and from cluster version 7 bit 1 if the history time follows (varint) |
 
@@ -13,6 +14,7 @@ use kvstore_storage::util::coding::{Cursor, put_varint};
 use kvstore_storage::util::time::Timestamp;
 
 use super::{read_many, read_shard};
+use crate::raft::state::recent_txns::TxnIndexes;
 use crate::state_machine::locks::{Lock, Verdict};
 
 /// A lock whose transaction may have changed the result of a read.
@@ -71,6 +73,22 @@ pub(super) fn read_locks(cursor: &mut Cursor<'_>) -> Option<Vec<EncounteredLock>
             vote: cursor.varint()?,
             not_after: Timestamp::from_millis(cursor.varint()?),
         })
+    })
+}
+
+pub(super) fn put_txn_indexes(buffer: &mut Vec<u8>, indexes: &[(ShardId, TxnIndexes)]) {
+    put_varint(buffer, indexes.len() as u64);
+    for (shard, TxnIndexes { of_read, of_shard }) in indexes {
+        put_varint(buffer, shard.0.into());
+        put_varint(buffer, *of_read);
+        put_varint(buffer, *of_shard);
+    }
+}
+
+pub(super) fn read_txn_indexes(cursor: &mut Cursor<'_>) -> Option<Vec<(ShardId, TxnIndexes)>> {
+    read_many(cursor, |cursor| {
+        let shard = read_shard(cursor)?;
+        Some((shard, TxnIndexes { of_read: cursor.varint()?, of_shard: cursor.varint()? }))
     })
 }
 

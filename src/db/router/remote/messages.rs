@@ -9,6 +9,7 @@ use kvstore_core::types::{Key, ShardId, Version};
 use uuid::Uuid;
 
 use super::{Decisions, EncounteredLock, Step};
+use crate::raft::state::recent_txns::TxnIndexes;
 use crate::router::index_statistics::IndexReport;
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};
@@ -121,12 +122,19 @@ pub struct ReadResponse {
     pub missing: Vec<UnservedShard>,
     /// Locks that the read encountered. Their transactions may have committed.
     pub locks: Vec<EncounteredLock>,
+    /// The last cross-shard writes of each served shard, if the read must be atomic.
+    pub txn_indexes: Vec<(ShardId, TxnIndexes)>,
 }
 
 impl ReadResponse {
     /// Returns an empty response.
     pub const fn empty() -> Self {
-        Self { result: ReadResult::Taken(Vec::new()), missing: Vec::new(), locks: Vec::new() }
+        Self {
+            result: ReadResult::Taken(Vec::new()),
+            missing: Vec::new(),
+            locks: Vec::new(),
+            txn_indexes: Vec::new(),
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
+use crate::raft::state::recent_txns::TxnIndexes;
 use crate::router::fuzzing::{read_request, read_response};
 use crate::router::index_statistics::{IndexReport, IndexUse};
 use crate::router::ordered::SortKeys;
@@ -283,13 +284,17 @@ proptest! {
     #[test]
     fn responses_round_trip_and_truncated_ones_are_rejected(
         result in result(), missing in proptest::collection::vec((any::<u32>(), proptest::option::of(nodes())), 0..3),
-        locks in locks(),
+        locks in locks(), indexes in proptest::collection::vec(any::<(u32, u64, u64)>(), 0..3),
     ) {
         let missing = missing
             .into_iter()
             .map(|(shard, leader)| UnservedShard { shard: ShardId(shard), leader })
             .collect();
-        let answer = ReadResponse { result, missing, locks };
+        let txn_indexes = indexes
+            .into_iter()
+            .map(|(shard, of_read, of_shard)| (ShardId(shard), TxnIndexes { of_read, of_shard }))
+            .collect();
+        let answer = ReadResponse { result, missing, locks, txn_indexes };
         let bytes = encode_response(&Ok(answer.clone()));
         run_sample(("read_response", read_response), bytes[1].into(), &bytes);
         let read = decode_response(&bytes).and_then(Result::ok);

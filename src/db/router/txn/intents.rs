@@ -12,12 +12,13 @@
 //!
 //! A retry may encounter new locks, whose transactions commit after the read began. Each of those
 //! documents was current at some time during the read, so a read that is linearizable per key ignores
-//! new locks, and terminates under any transaction load. A point-in-time read must check them too
-//! (`router/point_in_time.rs`).
+//! new locks, and terminates under any transaction load. An atomic read must check them too
+//! (`router/atomic_reads.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kvstore_core::cluster::Capability;
 use kvstore_core::command::TxnId;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::ShardId;
@@ -36,8 +37,12 @@ use crate::state_machine::locks::Verdict;
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Number of times that new transactions may invalidate a point-in-time read before it gives up.
+/// Number of times that new transactions may invalidate an atomic read before it gives up.
 const RACES_MAX: u32 = 6;
+
+/// A cross-shard read that has taken this long gives up after half as many races, because a large read
+/// is expensive to repeat, and likely to lose again.
+const SLOW_READ: Duration = Duration::from_millis(50);
 
 /// The progress of a read that is repeated because of locks.
 struct Retries {
@@ -86,32 +91,51 @@ impl Transactions<'_> {
         }
     }
 
-    /// As [`Self::gather_resolved`], but reads a single shard at one point in time. Returns `None`
-    /// if new transactions keep invalidating the read.
-    pub(in crate::router) async fn gather_at_one_time<T>(
+    /// As [`Self::gather_resolved`], but the results have each transaction entirely or not at all.
+    /// Returns `None` if new transactions keep invalidating the read.
+    pub(in crate::router) async fn gather_atomically<T>(
         self,
         read: &Read<T>,
-        shard: &(ShardMap, BTreeSet<ShardId>),
+        shards: &(ShardMap, BTreeSet<ShardId>),
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Option<Vec<T>>> {
-        debug_assert_eq!(shard.1.len(), 1, "different shards are read at different times");
-        if injected_bugs::is(Bug::IgnoredLaterLocks) {
-            return Box::pin(self.gather_resolved(read, shard, freshness, deadline))
+        let is_cross_shard = shards.1.len() > 1 && freshness != Freshness::Stale;
+        let is_supported = !is_cross_shard || self.router.has_capability(Capability::AtomicReads);
+        if !is_supported || injected_bugs::is(Bug::IgnoredLaterLocks) {
+            return Box::pin(self.gather_resolved(read, shards, freshness, deadline))
                 .await
                 .map(Some);
         }
 
+        let slow_from = is_cross_shard.then(|| Instant::now() + SLOW_READ);
+        let is_slow = || slow_from.is_some_and(|from| Instant::now() >= from);
         let mut retries = Retries::new();
         let mut races = 0;
-        while races < RACES_MAX {
-            let mut gathered = self.router.gather(read, shard.clone(), freshness, deadline).await?;
+        while races < RACES_MAX / 2 || races < RACES_MAX && !is_slow() {
+            let mut known = Vec::new();
+            if is_cross_shard && !injected_bugs::is(Bug::IgnoredConcurrentTxns) {
+                for id in &shards.1 {
+                    known.push((*id, self.router.shard_of_id(*id)?.known_index()));
+                }
+            }
+
+            let mut gathered =
+                self.router.gather(read, shards.clone(), freshness, deadline).await?;
+            // A node that has not learned the cluster version yet reports no index.
+            let is_concurrent = known
+                .into_iter()
+                .any(|(id, known)| gathered.written_at.get(&id).is_none_or(|it| *it > known));
             let locks = std::mem::take(&mut gathered.locks);
             let result = gathered.into_complete()?;
+            if is_concurrent {
+                races += 1;
+                continue;
+            }
 
             races += u32::from(!locks.is_subset(&retries.previous));
             if locks.is_empty()
-                || Box::pin(self.validate_read(shard.0, locks, &mut retries, deadline)).await?
+                || Box::pin(self.validate_read(shards.0, locks, &mut retries, deadline)).await?
             {
                 return Ok(Some(result));
             }

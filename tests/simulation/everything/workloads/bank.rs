@@ -1,11 +1,15 @@
 //! Transfers money between accounts with the `add` operation. The balances must sum to zero
-//! whenever they are read: within a transfer, and in every SNAPSHOT BatchGet, snapshot and backup.
+//! whenever they are read: within a transfer, and in every BatchGet, page, total, snapshot and backup.
 
 use futures::future::try_join_all;
-use kvstore_net::proto::v1::{Consistency, item, operation_result};
+use kvstore_core::cluster::Capability;
+use kvstore_core::error::Result;
+use kvstore_net::proto::v1::{
+    AggregateRequest, BatchGetRequest, Consistency, RangeRequest, item, operation_result,
+};
 
 use super::super::Check;
-use super::super::client::Client;
+use super::super::client::{Client, Request};
 use super::super::world::{Entry, Snapshot, World};
 use super::requests::{add, get, keys, txn};
 use super::{Profile, Step, Workload};
@@ -61,6 +65,50 @@ async fn audit(client: &Client<'_>) -> Check {
     check_sum(found.values().map(Entry::number)).map_err(|torn| format!("in a BatchGet, {torn}"))
 }
 
+/// Sends `request` to a random node. Returns `None` if that node cannot read atomically yet.
+async fn read_atomically<R: Request>(
+    client: &Client<'_>,
+    request: R,
+) -> Result<Option<R::Response>> {
+    client
+        .call(async |at, call| {
+            let is_atomic = at.router.has_capability(Capability::AtomicReads);
+            Ok(Some(request.send(&at.api, call).await?).filter(|_| is_atomic))
+        })
+        .await
+}
+
+/// Checks the sum in a batch read, a page or a total with the default consistency.
+async fn audit_by_default(client: &Client<'_>) -> Check {
+    let world = client.world;
+    let prefix = PREFIX.to_owned();
+    let number = |item| world.observe(item).1.number();
+
+    let (name, balances): (_, Vec<i64>) = match world.random(0..3) {
+        0 => {
+            let request = BatchGetRequest { keys: keys(PREFIX, ACCOUNTS), ..Default::default() };
+            let Ok(Some(found)) = read_atomically(client, request).await else { return Ok(()) };
+            ("BatchGet", found.items.into_iter().map(number).collect())
+        }
+        1 => {
+            let request = RangeRequest { prefix: Some(prefix), ..Default::default() };
+            let Ok(Some(page)) = read_atomically(client, request).await else { return Ok(()) };
+            assert_eq!(page.next_page_token, "", "the accounts fit into a page");
+            ("Range", page.items.into_iter().map(number).collect())
+        }
+        _ => {
+            let request =
+                AggregateRequest { prefix, fields: vec![String::new()], ..Default::default() };
+            let Ok(Some(page)) = read_atomically(client, request).await else { return Ok(()) };
+            let sums = page.groups.iter().map(|group| group.fields[0].sum());
+            ("Aggregate", sums.map(|sum| sum.parse().expect("an integer")).collect())
+        }
+    };
+
+    world.count("bank: default read");
+    check_sum(balances.into_iter()).map_err(|torn| format!("in a default {name}, {torn}"))
+}
+
 impl Workload for Bank {
     fn profile(&self) -> Profile {
         Profile { clients: 5, think_ms: 2_000, required: &["txn: add", "batch get: snapshot"] }
@@ -71,7 +119,8 @@ impl Workload for Bank {
             let (world, deployment) = (client.world, client.deployment);
             if client.number >= WRITERS {
                 let audits = 0..if world.is_splitting() { 3 } else { 1 };
-                return try_join_all(audits.map(|_| audit(client))).await.map(drop);
+                try_join_all(audits.map(|_| audit(client))).await?;
+                return audit_by_default(client).await;
             }
             transfer(client).await?;
             // Keep transferring while nodes learn that the split has ended. Without new writes, a

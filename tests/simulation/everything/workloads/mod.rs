@@ -194,6 +194,11 @@ pub(super) fn of_causality() -> Vec<Box<dyn Workload>> {
     vec![Box::new(causality::Causality::new(200))]
 }
 
+/// Like [`of_leases`], for atomic reads and the outcomes of batches.
+pub(super) fn of_atomicity() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(bank::Bank), Box::new(batches::Batches::default())]
+}
+
 /// Like [`of_leases`], for expiry.
 pub(super) fn of_expiry() -> Vec<Box<dyn Workload>> {
     vec![Box::new(expiry::Expiry::default())]

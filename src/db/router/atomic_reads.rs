@@ -1,23 +1,27 @@
-//! Batch reads and pages that involve only one shard, and therefore see one point in time.
+//! Atomic batch reads and pages, which have each transaction entirely or not at all.
 //!
-//! One state of a shard is not always a point in time, because the shard applies a cross-shard
-//! transaction only after the commit. Suppose that a transaction increments `source` on its primary
-//! shard and `twin` here, and that a client then copies `source` to `copy`, also here. Until the
-//! decision arrives, this shard has the new `copy` and the old `twin`.
+//! These reads are optimistic. An attempt is valid if it passes two checks (`txn/intents.rs`):
 //!
-//! Adding the pending write to the result would be wrong too, because the transaction may have
-//! committed after the read, and may depend on later writes. These reads are optimistic instead:
-//! they repeat until no transaction that locks their keys has committed (`txn/intents.rs`). A read
-//! that loses this race too often uses a method that succeeds under any transaction load:
+//! 1. **No transaction that locks one of its keys has committed.** A participant applies a transaction
+//!    only after the commit, so its view may lack writes that the primary shard already shows. Adding
+//!    the pending writes would be wrong, because the transaction may have committed after the read, and
+//!    may depend on later writes.
+//! 2. **Each cross-shard write to its keys was committed before the attempt began.** Such a transaction
+//!    was prepared everywhere by then, so every view has its writes or its locks. A later transaction
+//!    may have run entirely between two views. Each shard reports the log index of its last such write,
+//!    and the router compares that with the indexes that earlier responses have shown to be committed.
+//!
+//! A read of one shard needs only the first check, and then sees one point in time. A read that fails
+//! the checks too often uses a method that succeeds under any transaction load:
 //!
 //! | read | method under contention |
 //! |---|---|
 //! | a batch | a read-only transaction, which wait-die protects from starvation |
 //! | a page | a snapshot of all shards, because transactions cannot lock a range |
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kvstore_core::cluster::Capability;
 use kvstore_core::command::{Operation, OperationResult, Txn, TxnOutcome};
 use kvstore_core::error::{Error, Kind, Reason, Result};
 use kvstore_core::types::{Key, ShardId};
@@ -26,9 +30,11 @@ use tokio::time::{Instant, sleep};
 use super::Router;
 use super::merge::{self, ReadItem, ReadPage};
 use super::query::{PageLimits, Query};
+use super::remote::{EncounteredLock, ReadRequest, ReadResult};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
-use crate::shard::Freshness;
+use crate::raft::state::recent_txns::TxnIndexes;
+use crate::shard::{Freshness, ReadHandle, ShardReader};
 
 /// How long a contended page waits for a snapshot, which needs all shards, before it returns to
 /// optimistic reads.
@@ -37,20 +43,24 @@ const SNAPSHOT_WITHIN: Duration = Duration::from_secs(1);
 /// Delay before a failed snapshot or read-only transaction is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
+/// The shards that have locks in a query's range, each with the position of its reader.
+type LockedShards = Vec<(usize, ShardId)>;
+
 impl Router {
-    /// As [`Self::page_of`], for a single shard and at one point in time.
-    pub(super) async fn page_at_one_time(
+    /// Reads a page from the shards of `slices`, wherever they are.
+    pub(super) async fn atomic_page(
         &self,
-        shard: (ShardMap, BTreeSet<ShardId>),
+        slices: ShardMap,
         query: &Query,
         limits: PageLimits,
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadPage> {
+        let shards = (slices, slices.shards_in([query.range()]));
         let read = Read::page(query.clone(), limits);
         loop {
             if let Some(pages) =
-                self.transactions().gather_at_one_time(&read, &shard, freshness, deadline).await?
+                self.transactions().gather_atomically(&read, &shards, freshness, deadline).await?
             {
                 return Ok(merge::join(
                     pages,
@@ -75,6 +85,33 @@ impl Router {
                 return Err(error);
             }
             sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the last cross-shard writes to the keys that `result` depends on, once `handles` have read it.
+    pub(super) fn txn_indexes(
+        &self,
+        request: &ReadRequest,
+        result: &ReadResult,
+        handles: &[(ShardId, ReadHandle)],
+    ) -> Vec<(ShardId, TxnIndexes)> {
+        if self.slices().count == 1 || !self.has_capability(Capability::AtomicReads) {
+            return Vec::new();
+        }
+
+        let shards = handles.iter().map(|(id, it)| (*id, &it.replica().state().recent_txns));
+        match (request, result) {
+            (ReadRequest::Documents(wanted), _) => shards
+                .map(|(id, recent)| {
+                    let positions = wanted.positions_in(&[id]).into_iter();
+                    (id, recent.of_keys(positions.map(|it| wanted.keys[it].as_bytes())))
+                })
+                .collect(),
+            (ReadRequest::Page { query, .. }, ReadResult::Page(page)) => {
+                let examined = query.examined(page.resume_after.as_ref());
+                shards.map(|(id, recent)| (id, recent.of_range(examined.range()))).collect()
+            }
+            _ => Vec::new(),
         }
     }
 
@@ -118,4 +155,36 @@ impl Router {
             }
         }
     }
+}
+
+/// Returns a reader for each shard, and the shards that have locks in the query's range.
+pub(super) fn range_readers(
+    query: &Query,
+    handles: &[(ShardId, ReadHandle)],
+) -> Result<(Vec<ShardReader>, LockedShards)> {
+    let mut readers = Vec::with_capacity(handles.len());
+    let mut locked = Vec::new();
+    for (position, (id, handle)) in handles.iter().enumerate() {
+        let (reader, locks) = handle.range_reader(query.range())?;
+        readers.push(reader);
+        if !locks.is_empty() {
+            locked.push((position, *id));
+        }
+    }
+    Ok((readers, locked))
+}
+
+/// Returns the locks that can affect `page`. Those in the rest of the range must not delay it.
+pub(super) fn locks_of_page(
+    query: &Query,
+    page: &ReadPage,
+    readers: &[ShardReader],
+    locked: LockedShards,
+) -> Result<Vec<EncounteredLock>> {
+    let mut locks = Vec::new();
+    for (position, shard) in locked {
+        let examined = query.examined(page.resume_after.as_ref());
+        locks.extend(EncounteredLock::all(shard, readers[position].locks_in(examined.range())?));
+    }
+    Ok(locks)
 }
