@@ -16,9 +16,11 @@
 //!
 //! | read | method under contention |
 //! |---|---|
-//! | a batch | a read-only transaction, which wait-die protects from starvation |
 //! | a page | a snapshot of all shards, because transactions cannot lock a range |
+//! | a cross-shard batch | a snapshot too, because the locks of many readers would delay the writers |
+//! | any other batch, or if the snapshot fails | a read-only transaction, which needs only its own shards |
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvstore_core::cluster::Capability;
@@ -34,10 +36,10 @@ use super::remote::{EncounteredLock, ReadRequest, ReadResult};
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use crate::raft::state::recent_txns::TxnIndexes;
-use crate::shard::{Freshness, ReadHandle, ShardReader};
+use crate::shard::{Freshness, ReadDocument, ReadHandle, ShardReader};
 
-/// How long a contended page waits for a snapshot, which needs all shards, before it returns to
-/// optimistic reads.
+/// How long a contended read waits for a snapshot, which needs all shards, before it tries another
+/// method.
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(1);
 
 /// Delay before a failed snapshot or read-only transaction is retried.
@@ -85,6 +87,31 @@ impl Router {
                 return Err(error);
             }
             sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Reads a batch without taking locks. Returns `None` if the read needs a transaction.
+    pub(super) async fn atomic_documents(
+        &self,
+        read: &Read<Vec<(usize, ReadDocument)>>,
+        shards: (ShardMap, BTreeSet<ShardId>),
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Option<Vec<Vec<(usize, ReadDocument)>>>> {
+        let found =
+            self.transactions().gather_atomically(read, &shards, freshness, deadline).await?;
+        if found.is_some() || shards.1.len() == 1 {
+            return Ok(found);
+        }
+
+        // Leave half of the time for the transaction.
+        let now = Instant::now();
+        let until = now + deadline.saturating_duration_since(now) / 2;
+        let take_by = until.min(now + SNAPSHOT_WITHIN);
+        let found = self.snapshots().documents_of_new_snapshot(read, shards, take_by, until);
+        match Box::pin(found).await {
+            Err(error) if error.reason() == Reason::LimitExceeded => Err(error),
+            found => Ok(found.ok()),
         }
     }
 

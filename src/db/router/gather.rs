@@ -418,9 +418,9 @@ impl ScatterGather<'_> {
 
     /// True if the request refers to existing snapshot views.
     fn targets_views(&self) -> bool {
-        use Step::{Decide, Decisions, Page};
+        use Step::{Decide, Decisions, Documents, Page};
         let ReadRequest::Snapshot { step, .. } = &*self.request else { return false };
-        matches!(step, Decisions(_) | Decide(_) | Page { .. })
+        matches!(step, Decisions(_) | Decide(_) | Documents(_) | Page { .. })
     }
 
     /// True if a write barrier that no reachable replica holds was probably on a crashed node. The

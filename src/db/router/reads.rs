@@ -59,7 +59,7 @@ impl Router {
         let positions = positions.into_iter().collect();
         let request = Read::documents(KeyBatch { keys, positions, bytes_max });
         let result = if has_several_keys {
-            self.transactions().gather_atomically(&request, &shards, freshness, deadline).await
+            self.atomic_documents(&request, shards, freshness, deadline).await
         } else {
             self.transactions()
                 .gather_resolved(&request, &shards, freshness, deadline)
@@ -611,7 +611,7 @@ pub(super) fn should_try_elsewhere(shard: &Shard, handle: &ReadHandle, error: &E
     error.reason() == Reason::NotServing || is_unreadable(error) || !shard.holds(handle)
 }
 
-fn check_bytes(bytes: usize, bytes_max: usize) -> Result<()> {
+pub(super) fn check_bytes(bytes: usize, bytes_max: usize) -> Result<()> {
     if bytes <= bytes_max {
         return Ok(());
     }

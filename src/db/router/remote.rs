@@ -165,18 +165,7 @@ impl RemoteRead<&ReadRequest> {
             put_shards(&mut buffer, &self.shards);
         }
         match self.request {
-            ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }) => {
-                let asked = || positions.iter().filter(|(shard, _)| self.shards.contains(shard));
-                put_count(&mut buffer, asked().count());
-                for (shard, positions) in asked() {
-                    put_varint(&mut buffer, shard.0.into());
-                    put_count(&mut buffer, positions.len());
-                    for position in positions {
-                        put_slice(&mut buffer, keys[*position].as_bytes());
-                    }
-                }
-                put_count(&mut buffer, *bytes_max);
-            }
+            ReadRequest::Documents(wanted) => put_wanted(&mut buffer, wanted, &self.shards),
             ReadRequest::Page { query, limits } => {
                 put_query(&mut buffer, query);
                 put_count(&mut buffer, limits.items);
@@ -205,7 +194,7 @@ impl RemoteRead<&ReadRequest> {
                 }
             }
             ReadRequest::Decisions(ids) => put_ids(&mut buffer, ids),
-            ReadRequest::Snapshot { id, step } => put_step(&mut buffer, *id, step),
+            ReadRequest::Snapshot { id, step } => put_step(&mut buffer, *id, step, &self.shards),
         }
 
         buffer.into()
@@ -556,6 +545,20 @@ fn read_error(cursor: &mut Cursor<'_>) -> Option<Error> {
         }
     }
     Some(error)
+}
+
+/// Encodes those keys of `wanted` that are in `shards`.
+fn put_wanted(buffer: &mut Vec<u8>, wanted: &KeyBatch, shards: &[ShardId]) {
+    let asked = || wanted.positions.iter().filter(|(shard, _)| shards.contains(shard));
+    put_count(buffer, asked().count());
+    for (shard, positions) in asked() {
+        put_varint(buffer, shard.0.into());
+        put_count(buffer, positions.len());
+        for position in positions {
+            put_slice(buffer, wanted.keys[*position].as_bytes());
+        }
+    }
+    put_count(buffer, wanted.bytes_max);
 }
 
 fn read_wanted(cursor: &mut Cursor<'_>) -> Option<KeyBatch> {

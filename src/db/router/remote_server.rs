@@ -121,7 +121,8 @@ impl Inner {
 /// Estimates the response size, capped at [`RESPONSE_BYTES_MAX`].
 fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
     match request {
-        ReadRequest::Documents(wanted) => {
+        ReadRequest::Documents(wanted)
+        | ReadRequest::Snapshot { step: Step::Documents(wanted), .. } => {
             wanted.bytes_max.min(wanted.keys.len().saturating_mul(DOCUMENT_BYTES))
         }
         // A short page is encoded as soon as it has been read, and few reads from the disk run at

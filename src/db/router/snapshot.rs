@@ -14,6 +14,7 @@
 //! participant. The primary shard's view reveals this, and the pending writes are then added to the
 //! participant's view.
 
+mod documents;
 pub(crate) mod etcd;
 pub(crate) mod export;
 pub(crate) mod key_group;
@@ -454,6 +455,7 @@ impl<'a> Snapshots<'a> {
                 let page = local_page(readers, query, *limits).await?;
                 answer.result = self.router.page_result(page, query);
             }
+            Step::Documents(wanted) => answer.result = self.local_documents(views, wanted).await?,
             Step::Export(request) => answer.result = export::read_local(views, request).await?,
             Step::Hold | Step::Take { .. } | Step::End { .. } => {}
         }

@@ -66,11 +66,19 @@ impl Read<Vec<(usize, ReadDocument)>> {
         read!(ReadRequest::Documents(wanted) => Documents)
     }
 
+    /// Returns the same read in the snapshot `id`.
+    pub(super) fn within(&self, id: Uuid) -> Self {
+        let ReadRequest::Documents(wanted) = &*self.request else {
+            unreachable!("the read is not in a snapshot yet");
+        };
+        read!(ReadRequest::Snapshot { id, step: Step::Documents(wanted.clone()) } => Documents)
+    }
+
     /// Returns the requested keys.
     pub(super) fn into_keys(self) -> Vec<Key> {
         match Arc::unwrap_or_clone(self.request) {
             ReadRequest::Documents(wanted) => wanted.keys,
-            _ => unreachable!("only `documents` creates a read of this type"),
+            _ => unreachable!("the read is not in a snapshot"),
         }
     }
 }

@@ -40,7 +40,11 @@ pub fn validate_response(
     let served = served_shards(&answer, shards)?;
     let serves = |key: &Key| served.contains(&slices.shard_of(key.as_bytes()));
     match (&mut answer.result, request) {
-        (ReadResult::Documents(documents), ReadRequest::Documents(wanted)) => {
+        (
+            ReadResult::Documents(documents),
+            ReadRequest::Documents(wanted)
+            | ReadRequest::Snapshot { step: Step::Documents(wanted), .. },
+        ) => {
             let positions = wanted.positions_in(shards);
             let mut seen = BTreeSet::new();
             for (position, _) in documents {

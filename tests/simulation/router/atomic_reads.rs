@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use kvstore_db::injected_bugs::{self, Bug};
+use kvstore_db::raft::types::GroupId;
 use kvstore_simulator::{PATIENCE, simulate};
 use kvstore_storage::engine::Direction;
 use tokio::time::sleep;
@@ -98,6 +99,35 @@ fn read_that_ignores_concurrent_transactions_is_detected() {
         let torn = injected_bugs::with(Bug::IgnoredConcurrentTxns, || count_torn_reads(path));
         assert!(torn > 0, "{path:?}");
     }
+}
+
+#[test]
+fn contended_batch_read_locks_its_keys_only_if_a_snapshot_is_impossible() {
+    simulate(0, async || {
+        let nodes = Nodes::start(wide(), 0).await;
+        let router = nodes.router(nodes.node_without_replica(ShardId(0)));
+        let mut keys = nodes.one_each("hot").await;
+        keys.pop();
+
+        // Only a snapshot reads the last shard.
+        let other = nodes.shards().last().expect("there are shards");
+        let reads = async {
+            nodes.take_requests();
+            for _ in 0..3 {
+                assert_eq!(read(&router, ReadPath::Batch, "", &keys).await.len(), 1);
+            }
+            assert!(nodes.take_requests().iter().any(|it| it.shards.contains(&other)));
+
+            let holders = nodes.cluster.holders(GroupId(other.0));
+            holders.iter().for_each(|node| nodes.detach_replica(*node, other));
+            for _ in 0..3 {
+                assert_eq!(read(&router, ReadPath::Batch, "", &keys).await.len(), 1);
+            }
+            holders.iter().for_each(|node| nodes.attach_replica(*node, other));
+        };
+        during_writes(&nodes, &keys, reads).await;
+        nodes.end().await;
+    });
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | step | id (16), tag (1), and its fields: `1` write barrier; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), verdict as in `locks.rs`; `5` page, as in a page request; `6` end, milliseconds (varint); `7` export, the request as JSON (slice) |
+//! | step | id (16), tag (1), and its fields: `1` write barrier; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), verdict as in `locks.rs`; `5` page, as in a page request; `6` end, milliseconds (varint); `7` export, the request as JSON (slice); from cluster version 8, `8` documents, as in a request for documents |
 //! | export page | its outcome as JSON, its rows (slices) |
 //! | view | shard, next sequence number (varint, 0: no change log), number of prepared transactions (varint), each: id (16), primary shard, prepare number (varints) |
 
@@ -13,7 +13,10 @@ use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use uuid::Uuid;
 
 use super::locks::{put_id, put_ids, put_verdict, read_id, read_ids, read_verdict};
-use super::{put_count, put_query, read_bool, read_count, read_many, read_query, read_shard};
+use super::{
+    KeyBatch, put_count, put_query, put_wanted, read_bool, read_count, read_many, read_query,
+    read_shard, read_wanted,
+};
 use crate::router::query::{PageLimits, Query};
 use crate::shard::ViewInfo;
 use crate::shard::export::{ExportPage, ExportRequest};
@@ -26,6 +29,7 @@ const DECIDE: u8 = 4;
 const PAGE: u8 = 5;
 const END: u8 = 6;
 const EXPORT: u8 = 7;
+const DOCUMENTS: u8 = 8;
 
 /// One step of the protocol that takes, reads and releases a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,13 +45,15 @@ pub enum Step {
     Decide(Vec<(TxnId, Verdict)>),
     /// Reads a page from the views.
     Page { query: Query, limits: PageLimits },
+    /// Reads the documents under some keys from the views.
+    Documents(KeyBatch),
     /// Releases the views once they have been idle for this many milliseconds.
     End { after_ms: u64 },
     /// Exports a page of changes from each view.
     Export(ExportRequest),
 }
 
-pub(super) fn put_step(buffer: &mut Vec<u8>, id: Uuid, step: &Step) {
+pub(super) fn put_step(buffer: &mut Vec<u8>, id: Uuid, step: &Step, shards: &[ShardId]) {
     buffer.extend_from_slice(id.as_bytes());
     match step {
         Step::Hold => buffer.push(HOLD),
@@ -69,6 +75,10 @@ pub(super) fn put_step(buffer: &mut Vec<u8>, id: Uuid, step: &Step) {
             put_query(buffer, query);
             put_count(buffer, limits.items);
             put_count(buffer, limits.bytes);
+        }
+        Step::Documents(wanted) => {
+            buffer.push(DOCUMENTS);
+            put_wanted(buffer, wanted, shards);
         }
         Step::End { after_ms } => {
             buffer.push(END);
@@ -95,6 +105,7 @@ pub(super) fn read_step(cursor: &mut Cursor<'_>) -> Option<(Uuid, Step)> {
             let limits = PageLimits { items: read_count(cursor)?, bytes: read_count(cursor)? };
             Step::Page { query, limits }
         }
+        DOCUMENTS => Step::Documents(read_wanted(cursor)?),
         END => Step::End { after_ms: cursor.varint()? },
         EXPORT => Step::Export(serde_json::from_slice(cursor.slice()?).ok()?),
         _ => return None,

@@ -316,8 +316,9 @@ proptest! {
         let shards: Vec<_> = shards.into_iter().map(ShardId).collect();
         let positions = vec![(shards[0], (0..keys.len()).collect())];
         let detached = (ReadRequest::DetachedValues { revision: millis, keys: keys.clone() }, shards.clone());
+        let wanted = KeyBatch { keys, positions, bytes_max };
         let questions = [
-            (ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }), shards[..1].to_vec()),
+            (ReadRequest::Documents(wanted.clone()), shards[..1].to_vec()),
             (ReadRequest::Page { query: query.clone(), limits: PageLimits { items: limits.0, bytes: limits.1 } }, shards.clone()),
             (ReadRequest::Figures, shards.clone()),
             (ReadRequest::Counts, shards.clone()),
@@ -332,6 +333,7 @@ proptest! {
             Step::Page { query, limits: PageLimits { items: limits.0, bytes: limits.1 } },
             Step::End { after_ms: millis },
             Step::Export(ExportRequest::Changes { number: millis, skip: limits.0 }),
+            Step::Documents(wanted),
         ];
         let id = Uuid::from_u128(limits.1 as u128);
         let steps = steps.map(|step| (ReadRequest::Snapshot { id, step }, shards.clone()));

@@ -73,7 +73,7 @@ async fn read_atomically<R: Request>(
     client
         .call(async |at, call| {
             let is_atomic = at.router.has_capability(Capability::AtomicReads);
-            Ok(Some(request.send(&at.api, call).await?).filter(|_| is_atomic))
+            Ok(is_atomic.then_some(request.send(&at.api, call).await?))
         })
         .await
 }

@@ -1306,7 +1306,7 @@ type TxnRequest struct {
 	// Executed if any condition fails.
 	Otherwise []*Operation `protobuf:"bytes,3,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
 	// An idempotency key for the whole transaction; see PutRequest. A retry returns the original result, or
-	// OUTCOME_UNKNOWN if its gets found over 64 KiB. If absent, retries are not deduplicated.
+	// OUTCOME_UNKNOWN if its gets found over 64 KiB. Without an id, or without writes, a retry runs again.
 	RequestId *string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
 	// A comment for the history; see PutRequest.
 	Comment       *string `protobuf:"bytes,5,opt,name=comment,proto3,oneof" json:"comment,omitempty"`

@@ -59,9 +59,9 @@ const (
 //
 // Reads and writes keys.
 //
-// Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-// Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-// snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+// Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+// BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+// show one point in time. A cluster starts with one shard. It splits on request, or once it has
 // more nodes than its replication factor and its size or load calls for more shards.
 //
 // If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
@@ -425,9 +425,9 @@ func (c *kvServiceClient) GetRing(ctx context.Context, in *GetRingRequest, opts 
 //
 // Reads and writes keys.
 //
-// Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-// Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-// snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+// Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+// BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+// show one point in time. A cluster starts with one shard. It splits on request, or once it has
 // more nodes than its replication factor and its size or load calls for more shards.
 //
 // If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it

@@ -760,7 +760,7 @@ class TxnRequest(_message.Message):
     COMMENT_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """An idempotency key for the whole transaction; see PutRequest. A retry returns the original result, or
-    OUTCOME_UNKNOWN if its gets found over 64 KiB. If absent, retries are not deduplicated.
+    OUTCOME_UNKNOWN if its gets found over 64 KiB. Without an id, or without writes, a retry runs again.
     """
     comment: _builtins.str
     """A comment for the history; see PutRequest."""

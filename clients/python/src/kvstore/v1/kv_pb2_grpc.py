@@ -28,9 +28,9 @@ if _version_not_supported:
 class KvServiceStub:
     """Reads and writes keys.
 
-    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-    snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+    BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+    show one point in time. A cluster starts with one shard. It splits on request, or once it has
     more nodes than its replication factor and its size or load calls for more shards.
 
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
@@ -159,9 +159,9 @@ class KvServiceStub:
 class KvServiceServicer:
     """Reads and writes keys.
 
-    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-    snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+    BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+    show one point in time. A cluster starts with one shard. It splits on request, or once it has
     more nodes than its replication factor and its size or load calls for more shards.
 
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
@@ -503,9 +503,9 @@ def add_KvServiceServicer_to_server(servicer, server):
 class KvService:
     """Reads and writes keys.
 
-    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-    snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+    BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+    show one point in time. A cluster starts with one shard. It splits on request, or once it has
     more nodes than its replication factor and its size or load calls for more shards.
 
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it

@@ -38,9 +38,9 @@ GRPC_VERSION: str
 class KvServiceStub:
     """Reads and writes keys.
 
-    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-    snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+    BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+    show one point in time. A cluster starts with one shard. It splits on request, or once it has
     more nodes than its replication factor and its size or load calls for more shards.
 
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
@@ -174,9 +174,9 @@ class KvServiceStub:
 class KvServiceAsyncStub(KvServiceStub):
     """Reads and writes keys.
 
-    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-    snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+    BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+    show one point in time. A cluster starts with one shard. It splits on request, or once it has
     more nodes than its replication factor and its size or load calls for more shards.
 
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
@@ -306,9 +306,9 @@ class KvServiceAsyncStub(KvServiceStub):
 class KvServiceServicer(metaclass=_abc_1.ABCMeta):
     """Reads and writes keys.
 
-    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
-    Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
-    snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+    Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+    BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+    show one point in time. A cluster starts with one shard. It splits on request, or once it has
     more nodes than its replication factor and its size or load calls for more shards.
 
     If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it

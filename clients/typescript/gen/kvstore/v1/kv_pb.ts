@@ -627,7 +627,7 @@ export type TxnRequest = Message<"kvstore.v1.TxnRequest"> & {
 
   /**
    * An idempotency key for the whole transaction; see PutRequest. A retry returns the original result, or
-   * OUTCOME_UNKNOWN if its gets found over 64 KiB. If absent, retries are not deduplicated.
+   * OUTCOME_UNKNOWN if its gets found over 64 KiB. Without an id, or without writes, a retry runs again.
    *
    * @generated from field: optional string request_id = 4;
    */
@@ -5773,9 +5773,9 @@ export const HistoryOperationSchema: GenEnum<HistoryOperation> = /*@__PURE__*/
 /**
  * Reads and writes keys.
  *
- * Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
- * Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
- * snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+ * Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic, so a
+ * BatchGet or a page of a range has all of their writes or none. With CONSISTENCY_SNAPSHOT, all pages
+ * show one point in time. A cluster starts with one shard. It splits on request, or once it has
  * more nodes than its replication factor and its size or load calls for more shards.
  *
  * If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
