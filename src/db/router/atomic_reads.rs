@@ -192,9 +192,9 @@ pub(super) fn range_readers(
     let mut readers = Vec::with_capacity(handles.len());
     let mut locked = Vec::new();
     for (position, (id, handle)) in handles.iter().enumerate() {
-        let (reader, locks) = handle.range_reader(query.range())?;
+        let (reader, is_locked) = handle.range_reader(query.range())?;
         readers.push(reader);
-        if !locks.is_empty() {
+        if is_locked {
             locked.push((position, *id));
         }
     }

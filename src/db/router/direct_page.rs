@@ -102,8 +102,8 @@ fn scan<B: PageBuilder>(
     limits: PageLimits,
     skips_max: u64,
 ) -> Result<Option<ReadPage>> {
-    let (reader, locks) = handle.range_reader(query.range())?;
-    if !locks.is_empty() {
+    let (reader, is_locked) = handle.range_reader(query.range())?;
+    if is_locked {
         return Ok(None);
     }
 

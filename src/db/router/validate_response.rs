@@ -25,8 +25,9 @@ use super::key_history::reads::check_versions;
 use super::merge::{ReadItem, ReadPage, scan_order};
 use super::ordered::SortKeys;
 use super::query::{PageLimits, Query};
-use super::remote::{ReadRequest, ReadResponse, ReadResult, Step};
+use super::remote::{KeyBatch, ReadRequest, ReadResponse, ReadResult, Step};
 use super::shard_map::ShardMap;
+use crate::shard::ReadDocument;
 use crate::state_machine::Changes;
 
 /// Validates the response to `request` for `shards`, and maps document positions back to the
@@ -45,17 +46,7 @@ pub fn validate_response(
             ReadRequest::Documents(wanted)
             | ReadRequest::Snapshot { step: Step::Documents(wanted), .. },
         ) => {
-            let positions = wanted.positions_in(shards);
-            let mut seen = BTreeSet::new();
-            for (position, _) in documents {
-                *position = *positions.get(*position).ok_or("a returned key was not requested")?;
-                if !seen.insert(*position) {
-                    return Err("the same document was returned twice");
-                }
-                if !serves(&wanted.keys[*position]) {
-                    return Err("a returned document belongs to a shard that was not served");
-                }
-            }
+            check_documents(documents, wanted, shards, serves)?;
         }
         (
             ReadResult::Page(page),
@@ -141,6 +132,27 @@ pub fn validate_response(
     }
 
     Ok(answer)
+}
+
+/// Validates the `documents` of `shards`, and maps their positions back to the keys of `wanted`.
+fn check_documents(
+    documents: &mut [(usize, ReadDocument)],
+    wanted: &KeyBatch,
+    shards: &[ShardId],
+    serves: impl Fn(&Key) -> bool,
+) -> Result<(), &'static str> {
+    let positions = wanted.positions_in(shards);
+    let mut seen = BTreeSet::new();
+    for (position, _) in documents {
+        *position = *positions.get(*position).ok_or("a returned key was not requested")?;
+        if !seen.insert(*position) {
+            return Err("the same document was returned twice");
+        }
+        if !serves(&wanted.keys[*position]) {
+            return Err("a returned document belongs to a shard that was not served");
+        }
+    }
+    Ok(())
 }
 
 /// Returns those of the requested `shards` that the node has served.

@@ -3,7 +3,7 @@
 //! Separate reads could miss a transaction that locks and unlocks a key while the documents are
 //! being read. A lock also holds the expiry time of its document, whose row has none meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -61,33 +61,30 @@ impl ReadHandle {
         Ok(locks.into_values().filter(|lock| lock.is_written).collect())
     }
 
-    /// Returns a reader for `range` in the current state, and one lock for each transaction that may
-    /// write to the range in that state.
+    /// Returns a reader for `range` in the current state, and true if a transaction may write to the
+    /// range in that state.
     ///
     /// # Errors
     ///
     /// As [`Shard::read_key`].
-    pub(crate) fn range_reader(&self, range: KeyRange<'_>) -> Result<(ShardReader, Vec<Lock>)> {
+    pub(crate) fn range_reader(&self, range: KeyRange<'_>) -> Result<(ShardReader, bool)> {
         let (reader, has_locks) = self.view()?;
         let view = View::new(reader, self.0.now());
 
-        let mut locks = Vec::new();
+        let mut is_locked = false;
         if has_locks && !range.is_empty() {
-            let mut transactions = BTreeSet::new();
             let mut expiries = BTreeMap::new();
             visit_locks(view.reader(), range, |key, lock| {
                 if let Some(at) = lock.expires_at {
                     expiries.insert(key.to_owned(), ResolvedIntent::Expires(at));
                 }
-                if lock.is_written && transactions.insert(lock.id) {
-                    locks.push(lock);
-                }
+                is_locked |= lock.is_written;
             })?;
             view.decide(expiries, &[]);
         }
 
         let reader = ShardReader::of_view(Arc::new(view));
-        Ok((ShardReader { recent_indexes: self.indexes(), ..reader }, locks))
+        Ok((ShardReader { recent_indexes: self.indexes(), ..reader }, is_locked))
     }
 }
 

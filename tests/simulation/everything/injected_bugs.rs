@@ -64,14 +64,14 @@ fn read_that_ignores_later_locks_is_found() {
 #[ignore = "long"]
 fn read_that_ignores_concurrent_transactions_is_found() {
     let run = |seed| run_with(seed, Full, workloads::of_atomicity);
-    assert_found_by(Bug::IgnoredConcurrentTxns, run, 0, &["in a default"]);
+    assert_found_by(Bug::IgnoredConcurrentTxns, run, 3, &["in a default"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn timeout_that_is_reported_as_a_rejection_is_found() {
     let run = |seed| run_with(seed, Full, workloads::of_atomicity);
-    assert_found_by(Bug::TimeoutAsRejection, run, 0, &["was rejected, but applied"]);
+    assert_found_by(Bug::TimeoutAsRejection, run, 2, &["was rejected, but applied"]);
 }
 
 #[test]

@@ -119,11 +119,15 @@ fn contended_batch_read_locks_its_keys_only_if_a_snapshot_is_impossible() {
             assert!(nodes.take_requests().iter().any(|it| it.shards.contains(&other)));
 
             let holders = nodes.cluster.holders(GroupId(other.0));
-            holders.iter().for_each(|node| nodes.detach_replica(*node, other));
+            for node in &holders {
+                nodes.detach_replica(*node, other);
+            }
             for _ in 0..3 {
                 assert_eq!(read(&router, ReadPath::Batch, "", &keys).await.len(), 1);
             }
-            holders.iter().for_each(|node| nodes.attach_replica(*node, other));
+            for node in &holders {
+                nodes.attach_replica(*node, other);
+            }
         };
         during_writes(&nodes, &keys, reads).await;
         nodes.end().await;
