@@ -174,6 +174,10 @@ async fn plans_metrics_and_the_list_report_the_use_of_an_index() {
     store_people(&client).await;
     client.send("DELETE kv/o/4", &Value::Null).await.expect("deleted");
 
+    // The first read after a cross-shard batch is repeated, and the metrics would count both attempts.
+    let keys = reqwest::get(node.url("/api/v1/kv/range?prefix=o/")).await.expect("a response");
+    assert_eq!(keys.status(), 200);
+
     let filter = [json!({"pointer": "/status", "equal": "open"})];
     let request = json!({"prefix": "o/", "filter": filter, "sort": ["-/created"], "explain": true});
     let plan = client.query(&request).await.expect("a page")["plan"].take();
