@@ -187,8 +187,8 @@ func TestAClosedClientSaysSo(t *testing.T) {
 }
 
 func TestClosingTheClientEndsItsStreams(t *testing.T) {
-	server := (&fake{onScan: func(request *pb.ScanRequest, stream grpc.ServerStreamingServer[pb.ScanResponse]) error {
-		_ = scanOf("a")(request, stream)
+	server := (&fake{onWatch: func(_ *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
+		_ = stream.Send(&pb.WatchResponse{Token: "t"})
 		return silent(stream.Context())
 	}, onSession: breakAfter(2, nil)}).start(t)
 	client, _ := connect(t, Config{}, server)
@@ -197,8 +197,8 @@ func TestClosingTheClientEndsItsStreams(t *testing.T) {
 		t.Fatal(err)
 	}
 	get := session.Get(context.Background(), "a")
-	for entry, err := range client.Scan(context.Background()) {
-		if entry != nil {
+	for change, err := range client.Watch(context.Background(), WithProgress()) {
+		if change != nil {
 			_ = client.Close()
 			continue
 		}

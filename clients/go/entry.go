@@ -36,7 +36,7 @@ func (e *Entry) JSON(target any) error {
 	return json.Unmarshal([]byte(e.Text), target)
 }
 
-// stored is the interface shared by GetResponse, Item, ScanResponse and KeyVersion.
+// stored is the interface shared by GetResponse, Item and KeyVersion.
 type stored interface {
 	GetKey() string
 	GetVersion() uint64

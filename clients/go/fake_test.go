@@ -29,7 +29,6 @@ type fake struct {
 	onPut     func(context.Context, *pb.PutRequest) (*pb.PutResponse, error)
 	onTxn     func(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error)
 	onRange   func(*pb.RangeRequest) (*pb.RangeResponse, error)
-	onScan    func(*pb.ScanRequest, grpc.ServerStreamingServer[pb.ScanResponse]) error
 	onWatch   func(*pb.WatchRequest, grpc.ServerStreamingServer[pb.WatchResponse]) error
 	onSession func(grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error
 	onRing    func(context.Context) (*pb.GetRingResponse, error)     // nil: UNIMPLEMENTED
@@ -75,11 +74,6 @@ func (f *fake) Txn(ctx context.Context, request *pb.TxnRequest) (*pb.TxnResponse
 func (f *fake) Range(_ context.Context, request *pb.RangeRequest) (*pb.RangeResponse, error) {
 	f.calls.Add(1)
 	return f.onRange(request)
-}
-
-func (f *fake) Scan(request *pb.ScanRequest, stream grpc.ServerStreamingServer[pb.ScanResponse]) error {
-	f.calls.Add(1)
-	return f.onScan(request, stream)
 }
 
 func (f *fake) Watch(request *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {

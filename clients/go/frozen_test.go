@@ -3,6 +3,7 @@ package kvstore_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"slices"
 	"strings"
@@ -73,20 +74,24 @@ func (c frozenCase) cache(options ...kvstore.Option) {
 	c.check(nil, c.ctx.Err())
 }
 
+// scan freezes the relay at the response with the second of three pages.
 func (c frozenCase) scan() {
-	want := []string{c.key + "/1", c.key + "/2", c.key + "/3"}
-	for _, key := range want {
-		c.check(c.direct.PutRaw(c.ctx, key, make([]byte, 50_000)))
+	var want []string
+	batch := map[string]string{}
+	for n := range 2500 {
+		key := fmt.Sprintf("%s/%04d", c.key, n)
+		want, batch[key] = append(want, key), "1"
 	}
+	c.check(c.direct.BatchPutText(c.ctx, batch))
 
-	c.relay.trigger.Store(&want[2])
+	c.relay.trigger.Store(&want[1500])
 	var keys []string
 	for entry, err := range c.client.Scan(c.ctx, kvstore.WithPrefix(c.key)) {
 		c.check(entry, err)
 		keys = append(keys, entry.Key)
 	}
 	if !slices.Equal(keys, want) {
-		c.Fatal(keys)
+		c.Fatalf("%d keys, want %d in order", len(keys), len(want))
 	}
 }
 
@@ -113,6 +118,24 @@ func (c frozenCase) contend() {
 	}()
 }
 
+// Not parallel, because its load could make the other cases hedge and leave their relay before it freezes.
+func TestScanLeavesAFrozenNode(t *testing.T) {
+	for name, prepare := range map[string]func(frozenCase){
+		"before connecting": func(c frozenCase) { c.relay.frozen.Store(true) },
+		"with an open connection": func(c frozenCase) {
+			c.check(c.client.Get(c.ctx, c.key))
+			c.relay.frozen.Store(true)
+		},
+		"in the second page": func(frozenCase) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newFrozenCase(t)
+			prepare(c)
+			c.scan()
+		})
+	}
+}
+
 func TestStreamingCallsLeaveAFrozenNode(t *testing.T) {
 	t.Parallel()
 
@@ -134,7 +157,6 @@ func TestStreamingCallsLeaveAFrozenNode(t *testing.T) {
 		"observe":        func(c frozenCase) { follow(c, c.client.Election(c.key).Observe(c.ctx)) },
 		"cache":          func(c frozenCase) { c.cache() },
 		"filtered cache": func(c frozenCase) { c.cache(kvstore.WithFilter(kvstore.Field("/a").Exists())) },
-		"scan":           frozenCase.scan,
 		"session":        frozenCase.session,
 		"lock":           func(c frozenCase) { c.check(c.client.Lock(c.ctx, c.key)) },
 		"campaign":       func(c frozenCase) { c.check(c.client.Election(c.key).Campaign(c.ctx, 1)) },

@@ -199,7 +199,7 @@ const (
 	// Linearizable sees every write that was acknowledged before the read began. The default.
 	Linearizable = pb.Consistency_CONSISTENCY_LINEARIZABLE
 	// Snapshot is linearizable and reads one point in time, across all keys of a BatchGet and all pages of a
-	// Range or Scan.
+	// Range. Scan reads one point in time by default.
 	Snapshot = pb.Consistency_CONSISTENCY_SNAPSHOT
 	// Stale reads from any replica, so the result may be out of date.
 	Stale = pb.Consistency_CONSISTENCY_STALE

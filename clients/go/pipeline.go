@@ -54,7 +54,7 @@ func (c *Client) openPipeline(ctx, opening context.Context, window int) (*pipeli
 	renewals := c.security.renewalCount()
 	ctx, watchdog := c.watch(ctx)
 	detach := context.AfterFunc(opening, watchdog.cancel)
-	until := watchdog.start()
+	until := watchdog.deadline
 	defer watchdog.stop()
 
 	var stream sessionStream
@@ -83,6 +83,35 @@ func (c *Client) openPipeline(ctx, opening context.Context, window int) (*pipeli
 	}
 	go opened.receive(ctx, c)
 	return opened, nil
+}
+
+// watchdog cancels a stream that does not open in time. A deadline would also cancel the stream after it has opened.
+type watchdog struct {
+	deadline time.Time   // of the opening
+	timer    *time.Timer // nil if the caller set a deadline
+	end      context.CancelCauseFunc
+}
+
+// watch attaches a watchdog to ctx, unless ctx has a deadline, which then ends the stream instead.
+func (c *Client) watch(ctx context.Context) (context.Context, *watchdog) {
+	deadline, given := ctx.Deadline()
+	ctx, end := context.WithCancelCause(ctx)
+	if given {
+		return ctx, &watchdog{deadline: deadline, end: end}
+	}
+	deadline = time.Now().Add(c.timeout)
+	return ctx, &watchdog{deadline: deadline, timer: time.AfterFunc(c.timeout, func() { end(context.DeadlineExceeded) }), end: end}
+}
+
+func (w *watchdog) stop() {
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
+func (w *watchdog) cancel() {
+	w.stop()
+	w.end(nil)
 }
 
 // openStream opens a stream and waits for the response headers, which confirm that the server has accepted it.

@@ -159,11 +159,11 @@ func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 		}
 
 		request := queryRequest(o)
-		yieldPages(ctx, c, o, yield, func(limit *uint32, token string) ([]*Entry, string, error) {
+		newPager(o, func(limit *uint32, token string) ([]*Entry, string, error) {
 			request.Limit, request.PageToken = limit, token
 			page, err := invoke(ctx, c, read, request, stubs.Query)
 			return entriesOf(page.GetItems()), page.GetNextPageToken(), err
-		})
+		}).yieldAll(ctx, c, yield)
 	}
 }
 

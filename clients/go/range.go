@@ -10,11 +10,9 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// The server's default page size, unless its operator has changed it.
-const pageSizeUsual = 1000
-
 // Range iterates over a key range in order, fetching pages on demand. Each page is a separate call with its
 // own deadline and retries. The loop ends after an error. Iterating again restarts from the beginning.
+// By default, later pages see later writes; [Client.Scan] reads one state of the store.
 // Options: [WithPrefix], [WithStart], [WithEnd], [WithLimit], [WithReverse], [WithKeysOnly], [WithPageSize],
 // [WithFilter], [WithFields], [WithConsistency].
 func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
@@ -24,9 +22,44 @@ func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 			yield(nil, err)
 			return
 		}
-		readPages(ctx, c, o, func(page *pb.RangeResponse) []*Entry { return entriesOf(page.GetItems()) }, yield)
+		rangePager(ctx, c, o, pageEntries).yieldAll(ctx, c, yield)
 	}
 }
+
+// Scan is like Range, but reads one state of the store, for example for an export. A result of more than one page
+// comes from a snapshot, which lasts while the loop takes at least one entry every 40 seconds. If the snapshot is lost,
+// the loop ends with the reason SNAPSHOT_GONE; use Range to continue in a newer state instead. With [Stale] or [Lease],
+// Scan takes no snapshot and behaves like Range.
+//
+// A deadline of ctx covers the whole scan. Without a deadline, [Config.Timeout] applies to each page.
+// Options: those of Range, except [WithPageSize].
+func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
+	return func(yield func(*Entry, error) bool) {
+		o, err := rangeOptions(callScan, given)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+
+		pages := rangePager(ctx, c, o, pageEntries)
+		if o.consistency == pb.Consistency_CONSISTENCY_UNSPECIFIED || o.consistency == Linearizable {
+			// A single page is atomic, so try without a snapshot first: a cross-shard snapshot briefly pauses all writes.
+			if err := pages.read(nil); err != nil {
+				yield(nil, err)
+				return
+			}
+			if !pages.done {
+				o.consistency = Snapshot
+				pages = rangePager(ctx, c, o, pageEntries)
+			}
+		}
+
+		pages.renewsSnapshot = o.consistency == Snapshot
+		pages.yieldAll(ctx, c, yield)
+	}
+}
+
+func pageEntries(page *pb.RangeResponse) []*Entry { return entriesOf(page.GetItems()) }
 
 // FolderItem is a key or a subfolder in the result of [Client.ListFolder].
 type FolderItem struct {
@@ -50,7 +83,8 @@ func (c *Client) ListFolder(ctx context.Context, delimiter string, given ...Opti
 			return
 		}
 		o.delimiter = delimiter
-		readPages(ctx, c, o, func(page *pb.RangeResponse) []*FolderItem { return folderItemsOf(page, o.reverse) }, yield)
+		itemsOf := func(page *pb.RangeResponse) []*FolderItem { return folderItemsOf(page, o.reverse) }
+		rangePager(ctx, c, o, itemsOf).yieldAll(ctx, c, yield)
 	}
 }
 
@@ -68,48 +102,17 @@ func folderItemsOf(page *pb.RangeResponse, reverse bool) (items []*FolderItem) {
 	return items
 }
 
-// readPages yields the items of a range up to its limit.
-func readPages[T any](ctx context.Context, c *Client, o options, itemsOf func(*pb.RangeResponse) []*T, yield func(*T, error) bool) {
+// rangePager returns a pager over Range calls.
+func rangePager[T any](ctx context.Context, c *Client, o options, itemsOf func(*pb.RangeResponse) []*T) *pager[T] {
 	request := &pb.RangeRequest{
 		StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Reverse: o.reverse, KeysOnly: o.keysOnly, Consistency: o.consistency,
 		Filter: o.filter, Fields: o.fields, Delimiter: o.delimiter,
 	}
-	yieldPages(ctx, c, o, yield, func(limit *uint32, token string) ([]*T, string, error) {
+	return newPager(o, func(limit *uint32, token string) ([]*T, string, error) {
 		request.Limit, request.PageToken = limit, token
 		page, err := invoke(ctx, c, read, request, stubs.Range)
 		return itemsOf(page), page.GetNextPageToken(), err
 	})
-}
-
-// yieldPages yields the items that fetch returns, up to the limit. An empty page does not end the loop, because a
-// filter may have rejected all of its keys.
-func yieldPages[T any](
-	ctx context.Context, c *Client, o options, yield func(*T, error) bool,
-	fetch func(limit *uint32, token string) (items []*T, next string, err error),
-) {
-	for left, token := o.limit, ""; ; {
-		items, next, err := fetch(pageLimit(left, o.pageSize), token)
-		if err != nil {
-			yield(nil, err)
-			return
-		}
-		if left != nil {
-			items = items[:min(*left, uint64(len(items)))]
-		}
-		for _, item := range items {
-			if err := c.mayBegin(ctx); err != nil {
-				yield(nil, err)
-				return
-			}
-			if !yield(item, nil) {
-				return
-			}
-		}
-		token = next
-		if left = leftAfter(left, len(items)); token == "" || left != nil && *left == 0 {
-			return
-		}
-	}
 }
 
 // Count returns the number of keys in a range. A large range takes several calls, each with its own deadline and
@@ -157,28 +160,6 @@ func (c *Client) DeleteRange(ctx context.Context, given ...Option) (int, error) 
 	request := &pb.DeleteRangeRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, All: o.all, Comment: o.comment}
 	answer, err := invoke(ctx, c, write, request, stubs.DeleteRange)
 	return int(answer.GetDeleted()), err
-}
-
-// pageLimit returns the limit for the next page: the smaller of the remaining limit and the page size. Nil
-// selects the server's default, which the operator may have changed.
-func pageLimit(left *uint64, pageSize *uint32) *uint32 {
-	size := uint32(pageSizeUsual)
-	if pageSize != nil {
-		size = *pageSize
-	}
-	if left == nil || *left >= uint64(size) {
-		return pageSize
-	}
-	limit := uint32(*left)
-	return &limit
-}
-
-func leftAfter(left *uint64, taken int) *uint64 {
-	if left == nil {
-		return nil
-	}
-	rest := *left - uint64(taken)
-	return &rest
 }
 
 // rangeOptions validates the options of a call that takes a key range.

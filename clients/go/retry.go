@@ -132,7 +132,7 @@ func (c *Client) mayBegin(ctx context.Context) error {
 	return nil
 }
 
-// attempts tracks the retries of one call, or of one step of a scan.
+// attempts tracks the retries of one call.
 type attempts struct {
 	client  *Client
 	begun   time.Time

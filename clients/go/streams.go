@@ -29,7 +29,7 @@ var errConnectionFull = errors.New("the connection is at the server's stream lim
 // connectionPool holds the connections to one endpoint.
 //
 // A server limits the concurrent streams of an HTTP/2 connection, and grpc queues further calls without an error.
-// Watches, scans and sessions therefore have their own connections, so that unary calls never wait behind them, and
+// Watches and sessions therefore have their own connections, so that unary calls never wait behind them, and
 // each connection carries at most streamsPerConnection of them.
 //
 // grpc does not expose the server's limit, so the pool detects a lower one: opening a stream on a ready connection

@@ -66,9 +66,6 @@ func TestStreamsBeyondTheLimitStartAndDoNotBlockOtherCalls(t *testing.T) {
 			if _, err := client.Get(ctx, "a"); err != nil {
 				t.Fatal(err)
 			}
-			for _, err := range client.Scan(ctx) {
-				t.Fatal("the scan of an empty node returned an entry or failed: ", err)
-			}
 			for range 3 {
 				session, err := client.Session(ctx)
 				if err != nil {
@@ -114,12 +111,15 @@ func TestStreamConnectionsAreReusedAndCloseWhenIdle(t *testing.T) {
 	}
 	notified := startWatches(context.Background(), t, client, 1)
 	for range 2 * streamsPerConnection {
-		for _, err := range client.Scan(ctx) {
-			t.Fatal("the scan of an empty node returned an entry or failed: ", err)
+		for _, err := range client.Watch(ctx, WithProgress()) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			break
 		}
 	}
 	if got := open.Load(); got != 2 {
-		t.Fatalf("%d connections after sequential scans, want 2", got)
+		t.Fatalf("%d connections after sequential watches, want 2", got)
 	}
 	startWatches(ctx, t, client, 2*streamsPerConnection)
 	if got := open.Load(); got < 4 {

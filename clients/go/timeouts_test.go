@@ -152,44 +152,6 @@ func TestASilentServerLeavesAWriteUnknownAndAReadLate(t *testing.T) {
 	})
 }
 
-func TestASilentScanEndsWithTheTimeout(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, network *memoryNetwork) {
-		for _, keys := range [][]string{{}, {"a"}} {
-			server := &fake{onScan: func(request *pb.ScanRequest, stream grpc.ServerStreamingServer[pb.ScanResponse]) error {
-				_ = scanOf(keys...)(request, stream)
-				return silent(stream.Context())
-			}}
-			client := network.connect(Config{Timeout: 100 * time.Millisecond}, server.startIn(network))
-			entries, err := collectAll(client.Scan(context.Background()))
-			if failure := mustBe(t, err, nil); failure.Code != codes.DeadlineExceeded || !errors.Is(err, context.DeadlineExceeded) || len(entries) != len(keys) {
-				t.Fatalf("%s, %v", keysOf(entries), err)
-			}
-		}
-	})
-}
-
-func TestALongScanThatIsWellOutlivesTheTimeout(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, network *memoryNetwork) {
-		timeout := 300 * time.Millisecond
-		server := &fake{onScan: func(_ *pb.ScanRequest, stream grpc.ServerStreamingServer[pb.ScanResponse]) error {
-			if _, given := stream.Context().Deadline(); given {
-				return refusal(codes.InvalidArgument, "the stream has a deadline")
-			}
-			ticks := time.NewTicker(timeout / 30)
-			defer ticks.Stop()
-			started := time.Now()
-			return endless(stream, func() bool {
-				<-ticks.C
-				return time.Since(started) < 3*timeout/2
-			})
-		}}
-		client := network.connect(Config{Timeout: timeout}, server.startIn(network))
-		if err := firstError(client.Scan(context.Background())); err != nil {
-			t.Fatal(err)
-		}
-	})
-}
-
 func TestCloseDoesNotWaitForEver(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, network *memoryNetwork) {
 		server := (&fake{onSession: func(stream sessionServer) error {

@@ -60,14 +60,6 @@ func TestCancellingALoopEndsItAtTheNextEntry(t *testing.T) {
 	}
 	server := (&fake{
 		onRange: func(*pb.RangeRequest) (*pb.RangeResponse, error) { return &pb.RangeResponse{Items: items}, nil },
-		onScan: func(_ *pb.ScanRequest, stream grpc.ServerStreamingServer[pb.ScanResponse]) error {
-			for _, item := range items {
-				if err := stream.Send(&pb.ScanResponse{Key: item.Key, Version: 1}); err != nil {
-					return err
-				}
-			}
-			return nil
-		},
 	}).start(t)
 	for _, method := range []string{"Range", "Scan"} {
 		for _, end := range []error{context.Canceled, ErrClosed} {
@@ -83,7 +75,6 @@ func TestCancellingALoopEndsItAtTheNextEntry(t *testing.T) {
 					break
 				}
 				if seen++; seen == 3 {
-					time.Sleep(20 * time.Millisecond) // Let the server's messages arrive.
 					if end == ErrClosed {
 						_ = client.Close()
 					} else {
@@ -105,8 +96,8 @@ func TestClosingAClientEndsAllThatItStarted(t *testing.T) {
 			return nil, refusalWithRetry(codes.Unavailable, "NO_LEADER", 50*time.Second)
 		},
 		onGet: func(ctx context.Context, _ *pb.GetRequest) (*pb.GetResponse, error) { return nil, silent(ctx) },
-		onScan: func(_ *pb.ScanRequest, stream grpc.ServerStreamingServer[pb.ScanResponse]) error {
-			return endless(stream, always)
+		onRange: func(*pb.RangeRequest) (*pb.RangeResponse, error) {
+			return nil, refusalWithRetry(codes.Unavailable, "NO_LEADER", 50*time.Second)
 		},
 		onRing: func(ctx context.Context) (*pb.GetRingResponse, error) { return nil, silent(ctx) },
 	}).start(t)

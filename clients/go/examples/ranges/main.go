@@ -1,4 +1,4 @@
-// Ranges stores a batch of keys and iterates over them, first by page and then over one stream.
+// Ranges stores a batch of keys and iterates over them, first with Range and then with Scan.
 package main
 
 import (
@@ -36,7 +36,7 @@ func run(ctx context.Context, client *kvstore.Client) error {
 		fmt.Println(entry.Key, entry.Text)
 	}
 
-	// One stream; leaving the loop closes it.
+	// A scan reads one state of the store, however many pages it needs.
 	for entry, err := range client.Scan(ctx, kvstore.WithStart("planet/"), kvstore.WithEnd("planet0"), kvstore.WithReverse(), kvstore.WithKeysOnly()) {
 		if err != nil {
 			return err
