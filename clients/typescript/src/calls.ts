@@ -343,7 +343,7 @@ export class Calls {
   }
 }
 
-/** The attempts of one call, or of one step of a scan, under one deadline. */
+/** The attempts of one call under one deadline. */
 export class Attempts {
   #retries = 0;
   readonly #begun: number;

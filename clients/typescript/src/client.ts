@@ -28,19 +28,19 @@ import { Cache, type CacheOptions } from "./cache.js";
 import { Calls, HEDGED_WRITE, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
 import { folderItems, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
 import { Entry } from "./entry.js";
-import { invalid, undefinedOn } from "./errors.js";
+import { invalid, KvError, undefinedOn } from "./errors.js";
 import { jsonText } from "./json.js";
 import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type ListLeasesOptions } from "./lease.js";
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
+import { Pager } from "./pager.js";
 import { pipelined } from "./pipeline.js";
 import { indexDefinition, indexInfo, indexName, planOf, selectionOf } from "./queries.js";
 import type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import { awaitBuild } from "./readiness.js";
 import type { Router } from "./routing.js";
-import { Scan } from "./scan.js";
 import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
 import { someKey, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
@@ -418,11 +418,46 @@ export abstract class BaseClient {
 
   /**
    * Iterates over a key range in order, fetching pages on demand. Each page is a call with its own deadline and
-   * retries.
+   * retries. By default, later pages see later writes; `scan` reads one state of the store.
    */
   async *range(options: RangeOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("range", options, SCHEMAS.range);
-    yield* this.#range(options, queryOf(options), pageEntries);
+    yield* this.#rangePager(options, queryOf(options), pageEntries).items(() => this.#calls.check(options.signal));
+  }
+
+  /**
+   * Like `range`, but reads one state of the store, for example for an export. A result of more than one page comes from
+   * a snapshot, which lasts while the loop takes at least one entry every 40 seconds. If the snapshot is lost, the scan
+   * throws with the reason SNAPSHOT_GONE; use `range` to continue in a newer state instead. With consistency `stale` or
+   * `lease`, it takes no snapshot, and later pages see later writes.
+   *
+   * `timeoutMs` covers the whole scan. Without it, the client's timeout applies to each page.
+   */
+  async *scan(options: ScanOptions = {}): AsyncGenerator<Entry, void, undefined> {
+    checkOptions("scan", options, SCHEMAS.scan);
+    const query = queryOf(options);
+    const deadline = options.timeoutMs === undefined ? undefined : this.#calls.deadline(options);
+    // Returns the time left for a call, or throws if the scan must end.
+    const check = (): number | undefined => {
+      this.#calls.check(options.signal);
+      const leftMs = deadline === undefined ? undefined : deadline - this.#calls.clock.now();
+      if (leftMs !== undefined && leftMs <= 0) {
+        throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", `the scan did not finish within its timeoutMs of ${options.timeoutMs}`);
+      }
+      return leftMs;
+    };
+
+    let { consistency = "linearizable" } = options;
+    let pager = this.#rangePager(options, query, pageEntries, check);
+    if (consistency === "linearizable") {
+      // A single page is atomic, so try without a snapshot first: a cross-shard snapshot briefly pauses all writes.
+      await pager.read();
+      if (!pager.done) {
+        consistency = "snapshot";
+        pager = this.#rangePager({ ...options, consistency }, query, pageEntries, check);
+      }
+    }
+    yield* pager.items(check, consistency === "snapshot");
   }
 
   /**
@@ -436,38 +471,46 @@ export abstract class BaseClient {
     if (delimiter === "") {
       throw invalid("INVALID_REQUEST", "delimiter is empty; use range to list all keys");
     }
-    yield* this.#range(options, { ...queryOf(options), delimiter }, (page) => folderItems(page, options.reverse === true));
+    const pager = this.#rangePager(options, { ...queryOf(options), delimiter }, (page) => folderItems(page, options.reverse === true));
+    yield* pager.items(() => this.#calls.check(options.signal));
   }
 
-  async *#range<T>(
+  /** Returns a pager over Range calls. `timeoutMs` returns the timeout of the next page. */
+  #rangePager<T>(
     options: RangeOptions,
     query: Query & { delimiter?: string },
     itemsOf: (page: RangeResponse) => T[],
-  ): AsyncGenerator<T, void, undefined> {
+    timeoutMs = () => options.timeoutMs,
+  ): Pager<T> {
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...query });
     const route = readRoute(lowerBound(options), options);
-    yield* this.#pages(options, request, itemsOf, () => this.#calls.run(false, options, (stub, call) => stub.range(request, call), route));
+    return this.#pager(options, request, itemsOf, async () => {
+      // Abort the page when the client is closed, because a browser's channel has no connection to close.
+      const closing = new AbortController();
+      const signal = options.signal ? AbortSignal.any([options.signal, closing.signal]) : closing.signal;
+      const forget = this.#calls.onClose(() => closing.abort());
+      try {
+        const page = { signal: options.signal, headers: options.headers, timeoutMs: timeoutMs() };
+        return await this.#calls.run(false, page, (stub, call) => stub.range(request, { ...call, signal }), route);
+      } finally {
+        forget();
+      }
+    });
   }
 
-  /** Yields items up to the limit. Sets the limit and the token of `request` before `fetch` sends it. */
-  async *#pages<Page extends { nextPageToken: string }, T>(
+  /** Returns a pager that sets the limit and the token of `request` before `fetch` sends it. */
+  #pager<Response extends { nextPageToken: string }, T>(
     options: Omit<RangeOptions, "filter">,
     request: { limit?: number | undefined; pageToken: string },
-    itemsOf: (page: Page) => T[],
-    fetch: () => Promise<Page>,
-  ): AsyncGenerator<T, void, undefined> {
-    let left = limitOf(options) ?? Infinity;
-    do {
-      request.limit = pageLimit(options, left);
+    itemsOf: (page: Response) => T[],
+    fetch: () => Promise<Response>,
+  ): Pager<T> {
+    return new Pager(this.#calls.clock, limitOf(options) ?? Infinity, async (atMost, pageToken) => {
+      request.limit = pageLimit(options, atMost);
+      request.pageToken = pageToken;
       const page = await fetch();
-      const items = itemsOf(page).slice(0, left);
-      for (const item of items) {
-        this.#calls.check(options.signal);
-        yield item;
-      }
-      left -= items.length;
-      request.pageToken = page.nextPageToken;
-    } while (left > 0 && request.pageToken !== "");
+      return { items: itemsOf(page), nextPageToken: page.nextPageToken };
+    });
   }
 
   /** Counts the keys that `range` would return. The server counts in pages, and `timeoutMs` applies to each page. */
@@ -488,7 +531,8 @@ export abstract class BaseClient {
   async *query(options: DocumentQueryOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("query", options, SCHEMAS.query);
     const request = queryRequest(options);
-    yield* this.#pages<QueryResponse, Entry>(options, request, pageEntries, () => this.#query(request, options));
+    const pager = this.#pager<QueryResponse, Entry>(options, request, pageEntries, () => this.#query(request, options));
+    yield* pager.items(() => this.#calls.check(options.signal));
   }
 
   /** Reads one page of a `query`, for example to serve one page of a web application. */
@@ -560,30 +604,6 @@ export abstract class BaseClient {
     checkOptions("dropIndex", options, SCHEMAS.call);
     const request = { name: indexName(name) };
     return (await this.#calls.run(true, options, (stub, call) => stub.dropIndex(request, call))).dropped;
-  }
-
-  /**
-   * Iterates over a key range in order, using one stream, which is closed when the loop exits. A broken stream is
-   * resumed after its last key. `timeoutMs` covers the whole scan; without it, the client's timeout applies to each
-   * entry. With consistency `snapshot`, it reads pages instead, because a paged snapshot survives a broken connection.
-   * It also reads pages with a `filter`, because a filtered stream can be silent for longer than any timeout.
-   */
-  async *scan(options: ScanOptions = {}): AsyncGenerator<Entry, void, undefined> {
-    checkOptions("scan", options, SCHEMAS.scan);
-    const query = queryOf(options);
-    if (options.consistency === "snapshot" || query.filter.length > 0) {
-      return yield* this.#range(options, query, pageEntries);
-    }
-    const limit = limitOf(options);
-    const request = { ...bounds(options), ...freshness(options), ...query, ...(limit !== undefined && { limit: BigInt(limit) }) };
-    const scan = new Scan(this.#calls, request, options);
-    try {
-      for (let item = await scan.next(); item !== undefined; item = await scan.next()) {
-        yield new Entry(item);
-      }
-    } finally {
-      await scan.close();
-    }
   }
 
   /**

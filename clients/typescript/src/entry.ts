@@ -2,7 +2,7 @@
 
 import { base64Encode } from "@bufbuild/protobuf/wire";
 
-import type { GetResponse, Item, ScanResponse } from "../gen/kvstore/v1/kv_pb.js";
+import type { GetResponse, Item } from "../gen/kvstore/v1/kv_pb.js";
 
 /**
  * A key with its value. The value is JSON (`text` is set) or raw bytes (`raw` is set). With `keysOnly`, neither is set.
@@ -21,7 +21,7 @@ export class Entry {
   declare readonly lease?: bigint;
 
   /** @internal */
-  constructor({ key, version, ttl, lease, content }: GetResponse | Item | ScanResponse) {
+  constructor({ key, version, ttl, lease, content }: GetResponse | Item) {
     this.key = key;
     this.version = version;
     this.ttl = ttl;

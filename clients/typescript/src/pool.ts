@@ -1,8 +1,8 @@
 // The HTTP/2 connections to one node.
 //
 // A server limits the concurrent streams of a connection, and Node queues further requests without an error. Watches
-// and scans therefore have their own connections, so that unary calls never wait behind them, and each connection
-// carries a limited number of streams.
+// therefore have their own connections, so that unary calls never wait behind them, and each connection carries a
+// limited number of streams.
 
 import type { ClientHttp2Stream, Http2Session } from "node:http2";
 
@@ -17,7 +17,7 @@ const STREAMS_PER_CONNECTION = 100;
 /** A connection that has carried no stream for this long is closed. */
 const IDLE_MS = 30_000;
 /** The paths of the calls that can stay open for a long time. */
-const LONG_LIVED = /\/kvstore\.v1\.KvService\/(Watch|Scan|Session|Poll)$/;
+const LONG_LIVED = /\/kvstore\.v1\.KvService\/(Watch|Session|Poll)$/;
 
 /** A connection for streams. */
 interface StreamConnection {
@@ -98,7 +98,7 @@ export class ConnectionPool {
 
   /**
    * Adopts the server's stream limit when its settings arrive. Streams beyond that limit, which were opened before it
-   * was known, fail with a retryable error, so that their watch or scan moves to another connection.
+   * was known, fail with a retryable error, so that their watch moves to another connection.
    */
   #followLimit(session: Http2Session): Set<ClientHttp2Stream> {
     const streams = new Set<ClientHttp2Stream>();

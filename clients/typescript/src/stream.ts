@@ -1,9 +1,5 @@
 // A cancellable server stream with a timeout for each read.
 
-import { Code, ConnectError } from "@connectrpc/connect";
-
-const deadlineExceeded = (): ConnectError => new ConnectError("timed out waiting for the server", Code.DeadlineExceeded);
-
 export class Stream<T> {
   readonly #stop = new AbortController();
   readonly #signal: AbortSignal | undefined;
@@ -20,7 +16,7 @@ export class Stream<T> {
   }
 
   /** Returns the next item, or throws the result of `timedOut` if none arrives within `waitMs`. */
-  async next(waitMs: number, timedOut = deadlineExceeded): Promise<IteratorResult<T>> {
+  async next(waitMs: number, timedOut: () => Error): Promise<IteratorResult<T>> {
     const late = (): void => this.#stop.abort(timedOut());
     const timer = setTimeout(late, waitMs);
     try {

@@ -190,17 +190,13 @@ describe("the client in a browser", () => {
       assert.deepEqual(requests.sort(), ["Pipeline", "Pipeline", "Put", "Put"]);
     }));
 
-  test("leaving the loop of a scan aborts its request", () =>
+  test("leaving the loop of a watch aborts its request", () =>
     onPage(async (page) => {
-      const aborted = page.waitForEvent("requestfailed", (request) => request.url().endsWith("/Scan"));
+      const aborted = page.waitForEvent("requestfailed", (request) => request.url().endsWith("/Watch"));
       await page.evaluate(
         async ([endpoint, prefix]) => {
           const kv = new kit.Client({ endpoints: endpoint, timeoutMs: 30_000 });
-          const text = `"${"x".repeat(100_000)}"`;
-          for (let n = 0; n < 200; n += 50) {
-            await kv.batchPutText(new Map(Array.from({ length: 50 }, (_, m) => [`${prefix}${n + m}`, text])), { ttl: 60 });
-          }
-          for await (const _ of kv.scan({ prefix })) {
+          for await (const _ of kv.watch({ prefixes: [prefix], progress: true })) {
             break;
           }
         },

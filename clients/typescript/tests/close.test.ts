@@ -31,8 +31,9 @@ const handlers: Handlers = {
   },
   get: hang,
   getRing: hang,
-  async *scan(request, context) {
-    yield { key: "a", version: 1n, content: { case: "value", value: "1" } };
+  range: hang,
+  async *watch(request, context) {
+    yield { token: "t" };
     await hang(request, context);
   },
 };
@@ -43,9 +44,8 @@ for (const transport of ["grpc", "grpc-web"] as const) {
     const timers = watchTimers(t, 1_000);
     const client = new Client({ endpoints: server.url, transport, timeoutMs: 60_000 });
     await client.put("a", 1);
-    const scan = client.scan({ timeoutMs: 60_000 });
-    await scan.next();
-    const calls = [client.get("a"), client.delete("a")].map((call) => call.catch((error: unknown) => error));
+    await client.watch({ progress: true }).next();
+    const calls = [client.get("a"), client.delete("a"), client.scan({ timeoutMs: 60_000 }).next()].map((call) => call.catch((error: unknown) => error));
     await until("the delete waits before its retry", () => [...timers.waiting.values()].includes(50_000));
     client.close();
     for (const error of await Promise.all(calls)) {
@@ -79,7 +79,7 @@ test("a process that closes its client ends at once", { timeout: 120_000 }, asyn
     import { Client } from "@kvstore/client";
     const kv = new Client({ timeoutMs: 60000 });
     await kv.put("a", 1);
-    const calls = [kv.get("a"), kv.delete("a"), kv.scan({ timeoutMs: 60000 }).next()];
+    const calls = [kv.get("a"), kv.delete("a"), kv.watch({ progress: true }).next(), kv.scan({ timeoutMs: 60000 }).next()];
     await calls[2];
     await new Promise((resolve) => setTimeout(resolve, 300));
     kv.close();
@@ -90,7 +90,7 @@ test("a process that closes its client ends at once", { timeout: 120_000 }, asyn
   `;
   const env = { ...process.env, KVSTORE_ENDPOINTS: server.url };
   const { stdout, stderr } = await promisify(execFile)(process.execPath, ["--input-type=module", "--eval", program], { cwd: ROOT, env });
-  assert.deepEqual([stdout, stderr], ["rejected rejected fulfilled\ntrue\n", ""]);
+  assert.deepEqual([stdout, stderr], ["rejected rejected fulfilled rejected\ntrue\n", ""]);
 });
 
 /** A connection to a server, with fast pings. */

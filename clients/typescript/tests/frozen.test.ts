@@ -1,4 +1,4 @@
-// Tests every streaming call against a frozen node: a relay that stops forwarding, in front of the running server.
+// Tests streaming calls and scans against a frozen node: a relay that stops forwarding, in front of the running server.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -80,16 +80,16 @@ const STREAMS: Record<string, Call> = {
   observe: (c) => follow(c, c.kv.election(c.key).observe()),
   cache: (c) => cache(c, false),
   "filtered cache": (c) => cache(c, true),
-  async scan({ relay, kv, direct, key }) {
-    const keys = [1, 2, 3].map((n) => `${key}/${n}`);
-    await Promise.all(keys.map((each) => direct.putRaw(each, new Uint8Array(100_000))));
-
-    relay.trigger = `${key}/3`;
-    const seen = [];
-    for await (const entry of kv.scan({ prefix: key })) seen.push(entry.key);
-    assert.deepEqual(seen, keys);
-  },
 };
+
+/** Freezes the relay at the response with the second of three pages. */
+async function scan({ relay, kv, direct, key }: Case): Promise<void> {
+  const keys = Array.from({ length: 2_500 }, (_, n) => `${key}/${String(n).padStart(4, "0")}`);
+  await direct.batchPut(new Map(keys.map((each) => [each, 1])));
+
+  relay.trigger = `${key}/1500`;
+  assert.deepEqual(await Array.fromAsync(kv.scan({ prefix: key }), (entry) => entry.key), keys);
+}
 
 const ACQUISITIONS: Record<string, Call> = {
   lock: ({ kv, key }) => kv.lock(key),
@@ -128,6 +128,23 @@ describe("a frozen first endpoint", { concurrency: true, timeout: 60_000 }, () =
         c.relay.trigger = "the first holder";
         const held = await c.direct.lock(c.key, { value: c.relay.trigger });
         await Promise.all([call(c), c.until(() => c.relay.frozen).then(() => held.release())]);
+      });
+    }
+  }
+});
+
+// These run separately, because their load could make the cases above hedge and leave the relay before it freezes.
+describe("a scan with a frozen first endpoint", { concurrency: true, timeout: 60_000 }, () => {
+  for (const transport of ["grpc", "grpc-web"] as const) {
+    for (const frozen of [true, false]) {
+      test(`${transport}: ${frozen ? "before the call" : "in the second page"}`, async (t) => {
+        const c = await setUp(t, transport);
+        c.relay.frozen = frozen;
+        if (transport === "grpc-web") {
+          // gRPC-Web does not hedge, so the page times out, and the next call uses the other endpoint.
+          await assert.rejects(scan(c), { kind: "deadline-exceeded" });
+        }
+        await scan(c);
       });
     }
   }

@@ -54,9 +54,9 @@ test("every attempt of a call has the caller's headers, and so has a scan", asyn
       }
       return { version: 1n };
     },
-    async *scan(_request, context) {
+    range: (_request, context) => {
       note(context);
-      yield { key: "a" };
+      return { items: [{ key: "a" }] };
     },
   });
   using client = new TestClient({ endpoints: server.url }, new TestClock());

@@ -73,9 +73,9 @@ test("stream connections are reused, and close when idle", { timeout: 60_000 }, 
 
   await client.put("a", 1);
   const remaining = await startWatches(client, 1);
-  for (let scans = 0; scans < 120; scans++) {
-    for await (const { key } of client.scan()) {
-      assert.equal(key, "a");
+  for (let round = 0; round < 120; round++) {
+    for await (const _ of client.watch({ progress: true })) {
+      break;
     }
   }
   assert.equal(sockets.length, 2);

@@ -10,8 +10,8 @@ import { Code } from "@connectrpc/connect";
 import type { Item, RangeRequest } from "../gen/kvstore/v1/kv_pb.js";
 import { bounded } from "../src/channels.js";
 import { Entry } from "../src/entry.js";
-import { Client, type KvError } from "../src/node.js";
-import { fake, freezeTimers, hang, refusal, TestClient, TestClock, watchTimers, type Handlers } from "./fake.js";
+import { Client } from "../src/node.js";
+import { fake, refusal, TestClient, TestClock, watchTimers, type Handlers } from "./fake.js";
 
 const item = (key: string, value = "1") => ({ key, version: 1n, content: { case: "value", value } as const });
 
@@ -295,20 +295,13 @@ for (const end of ["cancel", "close"] as const) {
   for (const method of ["range", "scan"] as const) {
     test(`a ${method} ends at the next entry after ${end}`, async () => {
       const items = Array.from({ length: 1000 }, (_, n) => item(`k${n}`));
-      await using server = await fake({
-        range: () => ({ items }),
-        async *scan() {
-          yield* items;
-        },
-      });
+      await using server = await fake({ range: () => ({ items }) });
       using client = new Client({ endpoints: server.url });
       const abort = new AbortController();
       let seen = 0;
       const walk = async (): Promise<void> => {
         for await (const _ of client[method]({ signal: abort.signal })) {
           if (++seen === 3) {
-            // Let the server's response arrive.
-            await new Promise((resolve) => setTimeout(resolve, 50));
             end === "cancel" ? abort.abort() : client.close();
           }
         }
@@ -317,99 +310,6 @@ for (const end of ["cancel", "close"] as const) {
       assert.equal(seen, 3);
     });
   }
-}
-
-for (const transport of ["grpc", "grpc-web"] as const) {
-  test(`${transport}: the client's deadline bounds the wait for each entry of a scan, the call's the whole scan`, { timeout: 60_000 }, async (t) => {
-    const timers = freezeTimers(t);
-    let sendNext!: () => void;
-    await using server = await fake(
-      {
-        async *scan() {
-          for (let served = 0; ; served++) {
-            const requested = new Promise<void>((resolve) => (sendNext = resolve));
-            yield item(`k${served}`);
-            await requested;
-          }
-        },
-      },
-      transport,
-    );
-    using client = new TestClient({ endpoints: server.url, transport, timeoutMs: 500 }, new TestClock());
-    const late = { name: "KvError", code: "DEADLINE_EXCEEDED", kind: "deadline-exceeded", reason: "" };
-
-    async function nextAfter(ms: number, scan: AsyncGenerator): Promise<void> {
-      const next = scan.next();
-      await new Promise(setImmediate);
-      timers.advance(ms);
-      sendNext();
-      assert.equal((await next).done, false);
-    }
-
-    const perEntry = client.scan();
-    await perEntry.next();
-    await nextAfter(499, perEntry);
-    await nextAfter(499, perEntry);
-    await assert.rejects(nextAfter(500, perEntry), late);
-
-    const whole = client.scan({ timeoutMs: 250 });
-    await whole.next();
-    await nextAfter(200, whole);
-    await assert.rejects(nextAfter(50, whole), late);
-  });
-
-  test(`${transport}: leaving the loop of a scan closes its stream`, { timeout: 10_000 }, async (t) => {
-    const { promise: end, resolve: closed } = Promise.withResolvers<void>();
-    await using server = await fake(
-      {
-        async *scan(_request, { signal }) {
-          signal.addEventListener("abort", () => closed());
-          for (let n = 0; ; n++) {
-            yield item(`k${n}`);
-            await new Promise(setImmediate);
-          }
-        },
-      },
-      transport,
-      false,
-    );
-    using client = new Client({ endpoints: server.url, transport });
-    const timers = watchTimers(t, 50_000);
-    const seen: string[] = [];
-    for await (const { key } of client.scan({ timeoutMs: 60_000 })) {
-      seen.push(key);
-      if (seen.length === 3) {
-        break;
-      }
-    }
-    assert.deepEqual(seen, ["k0", "k1", "k2"]);
-    await end;
-    assert.ok(timers.set > 0);
-    const left = [...timers.waiting.keys()].filter((timer) => timer.hasRef());
-    assert.equal(left.length, 0, "no timer of the deadline keeps the process running");
-  });
-
-  test(`${transport}: a signal ends a scan in its middle`, { timeout: 10_000 }, async () => {
-    await using server = await fake(
-      {
-        async *scan(request, context) {
-          yield item("a");
-          await hang(request, context);
-        },
-      },
-      transport,
-    );
-    using client = new Client({ endpoints: server.url, transport, timeoutMs: 60_000 });
-    const abort = new AbortController();
-    const entries = client.scan({ signal: abort.signal });
-    await entries.next();
-    const pending = entries.next();
-    abort.abort(new Error("enough"));
-    await assert.rejects(pending, (error: KvError) => {
-      assert.deepEqual([error.code, error.kind, (error.cause as Error).message], ["CANCELLED", "other", "enough"]);
-      return true;
-    });
-  });
 }
 
 test("keys that start with a byte order mark are returned unchanged", async () => {
