@@ -26,7 +26,7 @@ def main() -> None:
         print(kv.batch_put({"examples/a": 1, "examples/b": [2]}), "stored")
         print([entry.key for entry in kv.batch_get(["examples/b", "examples/none", "examples/a"])])
 
-        for entry in kv.scan(prefix="examples/", keys_only=True):
+        for entry in kv.range(prefix="examples/", keys_only=True):
             kv.delete(entry.key)
 
 

@@ -1,4 +1,4 @@
-"""Key ranges: paging, bounds, order and streaming scans. Needs a server, by default at 127.0.0.1:9090."""
+"""Key ranges: paging, bounds, order and scans. Needs a server, by default at 127.0.0.1:9090."""
 
 from kvstore import Client
 
@@ -19,10 +19,10 @@ def main() -> None:
                 print("found:", entry.key)
                 break
 
-        # One stream. The server buffers at most one page, however long the range is.
+        # A scan reads one state of the store, however many pages the range has.
         print("days:", sum(1 for _ in kv.scan(prefix="examples/day/", keys_only=True)))
 
-        for entry in kv.scan(prefix="examples/day/", keys_only=True):
+        for entry in kv.range(prefix="examples/day/", keys_only=True):
             kv.delete(entry.key)
 
 

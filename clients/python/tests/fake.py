@@ -135,10 +135,8 @@ class Fake(
             self.rings += 1
         return self.ring(request, context)
 
-    def Scan(self, request: Any, context: Any) -> Iterator[Any]:  # noqa: N802
+    def Watch(self, request: Any, context: Any) -> Iterator[Any]:  # noqa: N802
         yield from self.act(request, context)
-
-    Watch = Scan
 
     def Session(self, request_iterator: Any, context: Any) -> Iterator[Any]:  # noqa: N802
         yield from self.act(request_iterator, context)

@@ -52,15 +52,15 @@ def test_certificates_are_in_pem(open_client: Open) -> None:
 
 def test_headers_go_with_everything(open_client: Open, serve: Serve) -> None:
     def act(request: Any, context: Any) -> Any:
-        if isinstance(request, kv_pb2.ScanRequest):
-            return iter([kv_pb2.ScanResponse(key="a")])
+        if isinstance(request, kv_pb2.WatchRequest):
+            return iter([kv_pb2.WatchResponse(token="t")])
         return kv_pb2.PutResponse(version=7)
 
     node = serve(act)
     Cluster(node)
     client = open_client(f"http://{node.endpoint}", headers={"Authorization": "Bearer secret", "trace-bin": b"\xff"})
     client.put("a", 1)
-    assert [entry.key for entry in client.scan()] == ["a"]
+    assert next(client.watch(progress=True)).kind == "progress"
     deadline = time.monotonic() + 5
     while len(node.authorizations) < 4:
         # The GetRing call and the leader's health check.
@@ -101,7 +101,7 @@ class LoopTracer(grpc.aio.UnaryUnaryClientInterceptor):  # type: ignore[type-arg
 
 
 class LoopStreamTracer(grpc.aio.UnaryStreamClientInterceptor):  # type: ignore[type-arg,unused-ignore]
-    """As `LoopTracer`, for scans."""
+    """As `LoopTracer`, for watches."""
 
     def __init__(self, methods: list[str]) -> None:
         self.methods = methods
@@ -118,8 +118,8 @@ def name_of(details: Any) -> str:
 
 def test_interceptors_see_every_call(open_client: Open, serve: Serve, request: pytest.FixtureRequest) -> None:
     def act(request: Any, context: Any) -> Any:
-        if isinstance(request, kv_pb2.ScanRequest):
-            return iter([kv_pb2.ScanResponse(key=key) for key in "abc"])
+        if isinstance(request, kv_pb2.WatchRequest):
+            return iter([kv_pb2.WatchResponse(token="t")])
         return kv_pb2.RangeResponse(items=items("ab"))
 
     tracer = ThreadTracer()
@@ -128,10 +128,9 @@ def test_interceptors_see_every_call(open_client: Open, serve: Serve, request: p
         interceptors = [LoopTracer(tracer.methods), LoopStreamTracer(tracer.methods)]
     client = open_client(serve(act), interceptors=interceptors, route=False)
     assert [entry.key for entry in client.range()] == ["a", "b"]
-    assert [entry.key for entry in client.scan()] == ["a", "b", "c"]
-    for _ in client.scan():
-        break
-    assert tracer.methods == ["Range", "Scan", "Scan"]
+    assert [entry.key for entry in client.scan()] == ["a", "b"]
+    assert next(client.watch(progress=True)).kind == "progress"
+    assert tracer.methods == ["Range", "Range", "Watch"]
 
 
 CLOSE_DURING_A_CALL = """

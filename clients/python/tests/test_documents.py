@@ -28,7 +28,7 @@ def test_queries_continue_after_empty_pages(open_client: Open, serve: Serve) -> 
     ]
     server = serve(*map(answer, pages))
     kv = open_client(server, route=False)
-    assert [entry.key for entry in kv.scan(filter=[ADULT])] == ["a"]
+    assert [entry.key for entry in kv.range(filter=[ADULT])] == ["a"]
     assert kv.count() == 5
     assert [getattr(item, "key", item) for item in kv.list_folder(reverse=True)] == ["c", "b/", "a"]
     assert [request.page_token for request in server.requests] == ["", "1", "", "2", "3", ""]

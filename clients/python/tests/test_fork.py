@@ -111,16 +111,17 @@ def test_a_child_may_fork_again_and_end_as_any_program(run) -> None:  # type: ig
 def test_a_scan_goes_on_in_parent_and_child(run) -> None:  # type: ignore[no-untyped-def]
     printed, errors = run("""
         with Client(endpoints) as client:
-            keys = [f"{key}/{number:03}" for number in range(300)]
+            keys = [f"{key}/{number:04}" for number in range(2_100)]
             client.batch_put(dict.fromkeys(keys, 1))
             scan = client.scan(prefix=key + "/")
             found = [next(scan).key]
 
-            def rest():
-                assert found + [entry.key for entry in scan] == keys
+            def read_until(end):
+                assert found + [next(scan).key for _ in range(1, end)] == keys[:end]
 
-            print(forked(rest))
-            rest()
+            # The child stops in the second page, because the server releases a snapshot after its last page.
+            print(forked(lambda: read_until(1_500)))
+            read_until(len(keys))
     """)
     assert printed == ["0"], errors
 

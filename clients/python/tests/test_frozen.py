@@ -49,7 +49,13 @@ class Setup:
     async def connect(self) -> None:
         """Opens both connections, because gRPC's connect timeout would otherwise detect the frozen node."""
         await call(self.kv.get, self.key, timeout=PATIENCE_SECONDS)
-        await take(self.kv.scan(prefix=self.key, timeout=PATIENCE_SECONDS))
+
+        # A watch has no timeout of its own, and a slow start must cause no failover.
+        self.kv._timeout = PATIENCE_SECONDS
+        changes = self.kv.watch(keys=[self.key], progress=True)
+        await take(changes)
+        self.kv._timeout = TIMEOUT_SECONDS
+        await (changes.aclose() if inspect.isasyncgen(changes) else call(changes.close))
 
 
 async def watch(setup: Setup, **options: Any) -> None:
@@ -99,15 +105,22 @@ async def cache_load(setup: Setup) -> None:
     assert len(cached) == len(keys)
 
 
-async def scan(setup: Setup, **options: Any) -> None:
+async def scan(setup: Setup) -> None:
     keys = await fill(setup)
-    entries = setup.kv.scan(prefix=setup.key, **options)
+    entries = setup.kv.scan(prefix=setup.key)
     assert [(await take(entries)).key for _ in keys] == keys
     assert await take(entries) is None
 
 
-async def paged_scan(setup: Setup) -> None:
-    await scan(setup, filter=FILTER)
+async def snapshot_scan(setup: Setup) -> None:
+    keys = [f"{setup.key}/{n:04}" for n in range(1_001)]
+    await setup.direct.batch_put(dict.fromkeys(keys, 1), per_shard=True)
+    entries = setup.kv.scan(prefix=setup.key)
+    assert (await take(entries)).key == keys[0]
+
+    setup.relay.frozen = True
+    rest = [entry async for entry in entries] if inspect.isasyncgen(entries) else await call(list, entries)
+    assert [entry.key for entry in rest] == keys[1:]
 
 
 async def session(setup: Setup) -> None:
@@ -169,7 +182,7 @@ CALLS: dict[str, Scenario] = {
     "campaign": partial(lock, campaign=True),
 }
 STEPS: dict[str, Scenario] = {
-    step.__name__: step for step in (cache_load, paged_scan, lock_grant, lock_put, lock_release)
+    step.__name__: step for step in (cache_load, snapshot_scan, lock_grant, lock_put, lock_release)
 }
 MOMENTS: dict[str, dict[str, Scenario]] = {
     "unconnected": {"cache": cache, "lock": lock},
@@ -256,23 +269,6 @@ def test_slow_session_survives_while_its_node_responds(serve: Callable[..., Fake
     server = serve(slow)
     with Client(server.endpoint, route=False, timeout=1) as kv, kv.session() as pipeline:
         assert pipeline.put("a", 1).result(PATIENCE_SECONDS) == 7
-
-
-def test_scan_gives_every_endpoint_the_whole_timeout(
-    open_client: Callable[..., Any], serve: Callable[..., Fake]
-) -> None:
-    def silent(request: Any, context: Any) -> list[Any]:
-        while context.is_active():
-            time.sleep(0.01)
-        return []
-
-    servers = [serve(silent), serve(silent)]
-    started = time.monotonic()
-    with pytest.raises(DeadlineExceeded):
-        list(open_client(*servers, route=False, timeout=1).scan())
-
-    assert time.monotonic() - started >= 2
-    assert [len(server.requests) for server in servers] == [1, 1]
 
 
 @pytest.mark.parametrize("method", ["Range", "GrantLease", "Put", "Delete"])

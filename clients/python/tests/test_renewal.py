@@ -45,7 +45,7 @@ def test_only_a_complete_pair_applies(open_client: Callable[..., Any], server: S
     with pytest.raises(Unauthenticated):
         client.put("a", 1)
     with pytest.raises(Unauthenticated):
-        list(client.scan())
+        next(client.watch(progress=True))
 
 
 def test_retired_channels_are_closed(open_client: Callable[..., Any], server: Server, tmp_path: Path) -> None:

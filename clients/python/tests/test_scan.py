@@ -1,77 +1,168 @@
-"""Scans are lazy, close when the loop exits, and resume after a failure. Each test runs with both clients."""
+"""Scans read one state of the store in pages. Tests with `open_client` run with both clients."""
 
 import asyncio
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from fake import Act, Fake, answer, fail, refuse, status
+from fake import Act, Fake, answer, items, refuse
 
-from kvstore import AsyncClient, Client, DeadlineExceeded, InvalidArgument, KvError, Unavailable
+from kvstore import AsyncClient, Client, DeadlineExceeded, InvalidArgument, KvError, Unavailable, field
 from kvstore.v1 import kv_pb2
+from kvstore.v1.kv_pb2 import CONSISTENCY_LINEARIZABLE as LINEARIZABLE
+from kvstore.v1.kv_pb2 import CONSISTENCY_SNAPSHOT as SNAPSHOT
 
 Open = Callable[..., Any]
 Serve = Callable[..., Fake]
 
 
-def stream(keys: str, *, then: str = "", **options: Any) -> Act:
-    """Sends `keys`, then fails with the code `then`."""
+@dataclass
+class Clock:
+    """A clock that is advanced manually."""
 
-    def act(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        for key in keys:
-            yield kv_pb2.ScanResponse(key=key, value="1", version=1)
-        if then:
-            fail(context, status(then, **options))
-
-    return act
+    now: float = 0.0
 
 
-def test_a_scan_gives_every_key(open_client: Open, serve: Serve) -> None:
-    server = serve(stream("abc"))
-    scan = open_client(server).scan(prefix="p", start="a", end="z", limit=9, keys_only=True, consistency="stale")
-    assert [item.key for item in scan] == ["a", "b", "c"]
-    (request,) = server.requests
-    assert request == kv_pb2.ScanRequest(
-        prefix="p", start_key="a", end_key="z", limit=9, keys_only=True, consistency=kv_pb2.CONSISTENCY_STALE
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    """Replaces the clock of a scan's renewals and deadline."""
+    clock = Clock()
+    monkeypatch.setattr("kvstore._scan.monotonic", lambda: clock.now)
+    return clock
+
+
+def page(keys: Iterable[str], token: str = "") -> Act:
+    return answer(kv_pb2.RangeResponse(items=items(keys), next_page_token=token))
+
+
+def keys_of(entries: Iterable[Any]) -> str:
+    return "".join(entry.key for entry in entries)
+
+
+def sent(server: Fake) -> list[tuple[int, str, int]]:
+    """Returns the consistency, page token and limit of each request."""
+    return [(request.consistency, request.page_token, request.limit) for request in server.requests]
+
+
+@pytest.mark.parametrize(("walk", "sees_writes"), [("scan", False), ("range", True)])
+def test_only_a_range_sees_writes_after_its_first_entry(
+    open_client: Open, endpoints: str, key: str, walk: str, sees_writes: bool
+) -> None:
+    client = open_client(endpoints, timeout=30)
+    before = {f"{key}/{number:04}": 1 for number in range(1_500)}
+    client.batch_put(before)
+    entries = getattr(client, walk)(prefix=key)
+    first = next(entries)
+
+    changes = {f"{key}/1400": 2, f"{key}/new": 2}
+    client.batch_put(changes)
+    assert {entry.key: entry.json() for entry in (first, *entries)} == (before | changes if sees_writes else before)
+
+
+def test_a_node_accepts_renewals_of_a_limited_reverse_scan(
+    open_client: Open, endpoints: str, key: str, clock: Clock
+) -> None:
+    client = open_client(endpoints, timeout=30)
+    keys = [f"{key}/{number:04}" for number in range(1_100)]
+    client.batch_put(dict.fromkeys(keys, 1))
+
+    found = []
+    for entry in client.scan(prefix=key, reverse=True, limit=1_050):
+        found.append(entry.key)
+        clock.now += 0.1
+    assert found == keys[::-1][:1_050]
+
+
+@pytest.mark.parametrize(("token", "limit"), [("", None), ("more", 2)])
+def test_a_scan_of_one_page_takes_no_snapshot(open_client: Open, serve: Serve, token: str, limit: int | None) -> None:
+    server = serve(page("ab", token))
+    assert keys_of(open_client(server).scan(limit=limit)) == "ab"
+    assert sent(server) == [(LINEARIZABLE, "", limit or 0)]
+
+
+def test_a_longer_scan_restarts_in_a_snapshot(open_client: Open, serve: Serve) -> None:
+    server = serve(page("xy", "discarded"), page("dc", "1"), page("", "2"), page("ba", "3"))
+    tests = [field("/n", ">", 0)]
+    scan = open_client(server).scan(
+        prefix="p", start="a", end="z", limit=4, reverse=True, filter=iter(tests), fields=["/n"]
     )
+    assert keys_of(scan) == "dcba"
+    assert sent(server) == [(LINEARIZABLE, "", 4), (SNAPSHOT, "", 4), (SNAPSHOT, "1", 2), (SNAPSHOT, "2", 2)]
+    for request in server.requests:
+        assert (request.prefix, request.start_key, request.end_key, request.reverse) == ("p", "a", "z", True)
+        assert (list(request.filter), list(request.fields)) == (tests, ["/n"])
 
 
-def test_leaving_the_loop_closes_the_stream(open_client: Open, serve: Serve) -> None:
-    closed = threading.Event()
-
-    def endless(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        context.add_callback(closed.set)
-        while context.is_active():
-            yield kv_pb2.ScanResponse(key="a", value="1", version=1)
-            closed.wait(0.001)
-
-    client = open_client(serve(endless))
-    for item in client.scan():
-        assert item.key == "a"
-        break
-    assert closed.wait(5)
+@pytest.mark.parametrize("consistency", ["snapshot", "stale", "lease"])
+def test_other_levels_apply_from_the_first_page(open_client: Open, serve: Serve, consistency: str) -> None:
+    server = serve(page("ab", "1"), page("c"))
+    assert keys_of(open_client(server).scan(consistency=consistency)) == "abc"
+    level = kv_pb2.Consistency.Value(f"CONSISTENCY_{consistency.upper()}")
+    assert sent(server) == [(level, "", 0), (level, "1", 0)]
 
 
-def endless_until(closed: threading.Event) -> Act:
-    """Streams forever, and signals when the stream is closed."""
+def test_a_slow_reader_renews_the_snapshot(open_client: Open, serve: Serve, clock: Clock) -> None:
+    server = serve(page("x", "discarded"), page("abcde", "1"), page("f", "2"), page("", "3"), page("gh"))
+    scan = open_client(server).scan()
+    for seconds, key, requests in [(0, "a", 2), (19, "b", 2), (1, "c", 3), (19, "d", 3), (1, "e", 4)]:
+        clock.now += seconds
+        assert (next(scan).key, len(server.requests)) == (key, requests)
 
-    def act(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        context.add_callback(closed.set)
-        for number in range(10**9):
-            if not context.is_active():
-                return
-            yield kv_pb2.ScanResponse(key=f"{number:09}", value="1", version=1)
+    assert keys_of(scan) == "fgh"
+    assert sent(server)[2:] == [(SNAPSHOT, "1", 1), (SNAPSHOT, "2", 1), (SNAPSHOT, "3", 0)]
 
-    return act
+
+@pytest.mark.parametrize(
+    ("token", "options"),
+    [
+        ("", {"consistency": "snapshot"}),
+        ("1", {"consistency": "snapshot", "limit": 3}),
+        ("1", {"consistency": "stale"}),
+    ],
+    ids=["last page", "limit is buffered", "no snapshot"],
+)
+def test_no_needless_renewal(open_client: Open, serve: Serve, clock: Clock, token: str, options: Any) -> None:
+    server = serve(page("abc", token))
+    scan = open_client(server).scan(**options)
+    for key in "abc":
+        assert next(scan).key == key
+        clock.now += 30
+    scan.close()
+    assert len(server.requests) == 1
+
+
+@pytest.mark.parametrize(
+    ("code", "reason"),
+    [("FAILED_PRECONDITION", "SNAPSHOT_GONE"), ("DATA_LOSS", "CORRUPTION"), ("INTERNAL", "INTERNAL")],
+)
+@pytest.mark.parametrize(("pause", "expected"), [(0, "ab"), (30, "a")], ids=["next page", "renewal"])
+def test_a_permanent_error_ends_a_scan(
+    open_client: Open, serve: Serve, clock: Clock, code: str, reason: str, pause: int, expected: str
+) -> None:
+    server = serve(page("x", "discarded"), page("ab", "1"), refuse(code, reason), page("c"))
+    keys = ""
+    with pytest.raises(KvError) as caught:
+        for entry in open_client(server).scan():
+            keys += entry.key
+            clock.now += pause
+    assert (keys, caught.value.reason, len(server.requests)) == (expected, reason, 3)
+
+
+def test_leaving_the_loop_reads_no_further_page(open_client: Open, serve: Serve) -> None:
+    server = serve(page("a", "1"))
+    scan = open_client(server).scan(consistency="snapshot")
+    assert not server.requests
+    assert next(scan).key == "a"
+    scan.close()
+    assert len(server.requests) == 1
 
 
 @pytest.mark.parametrize("walk", ["range", "scan"])
 def test_asyncio_a_cancelled_task_gets_no_further_entry(serve: Serve, walk: str) -> None:
-    closed = threading.Event()
-    page = kv_pb2.RangeResponse(items=[kv_pb2.Item(key=f"{number:03}") for number in range(1_000)])
-    server = serve(endless_until(closed) if walk == "scan" else answer(page))
+    server = serve(page(f"{number:03}" for number in range(1_000)))
     found = []
 
     async def work() -> None:
@@ -85,15 +176,13 @@ def test_asyncio_a_cancelled_task_gets_no_further_entry(serve: Serve, walk: str)
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(work())
     assert len(found) == 3
-    assert walk == "range" or closed.wait(5)
 
 
 @pytest.mark.parametrize("walk", ["range", "scan"])
 def test_asyncio_leaving_a_loop_and_the_client_at_once_is_quiet(
     serve: Serve, walk: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    closed = threading.Event()
-    server = serve(endless_until(closed) if walk == "scan" else answer(kv_pb2.RangeResponse(items=[kv_pb2.Item()] * 9)))
+    server = serve(page("abc"))
 
     async def story() -> None:
         async with AsyncClient(server.endpoint, route=False) as client:
@@ -103,15 +192,15 @@ def test_asyncio_leaving_a_loop_and_the_client_at_once_is_quiet(
     asyncio.run(story())
     # gRPC logs late events from event loops that earlier tests closed, in whichever loop is running.
     assert not [record for record in caplog.records if "PollerCompletionQueue" not in record.getMessage()]
-    assert walk == "range" or closed.wait(5)
 
 
-def test_asyncio_a_timeout_ends_a_range_within_a_page(serve: Serve) -> None:
+@pytest.mark.parametrize("walk", ["range", "scan"])
+def test_asyncio_a_timeout_ends_a_walk_within_a_page(serve: Serve, walk: str) -> None:
     page = kv_pb2.RangeResponse(items=[kv_pb2.Item(key=f"{number:03}") for number in range(1_000)])
     found = []
 
     async def work(client: AsyncClient) -> None:
-        async for entry in client.range():
+        async for entry in getattr(client, walk)():
             found.append(entry.key)
             time.sleep(0.002)  # noqa: ASYNC251, a body that never waits for the loop
 
@@ -126,8 +215,7 @@ def test_asyncio_a_timeout_ends_a_range_within_a_page(serve: Serve) -> None:
 
 @pytest.mark.parametrize("walk", ["range", "scan"])
 def test_closing_the_client_ends_a_walk(serve: Serve, walk: str) -> None:
-    page = kv_pb2.RangeResponse(items=[kv_pb2.Item(key=f"{number:03}") for number in range(1_000)])
-    client = Client(serve(endless_until(threading.Event()) if walk == "scan" else answer(page)).endpoint)
+    client = Client(serve(page("abc")).endpoint)
     entries = getattr(client, walk)()
     next(entries)
     client.close()
@@ -135,39 +223,10 @@ def test_closing_the_client_ends_a_walk(serve: Serve, walk: str) -> None:
         next(entries)
 
 
-def test_a_broken_scan_goes_on_behind_its_last_key(open_client: Open, serve: Serve) -> None:
-    server = serve(stream("ab", then="UNAVAILABLE"), stream("bcd"))
-    assert [item.key for item in open_client(server).scan(start="a", end="z")] == ["a", "b", "c", "d"]
-    assert [(request.start_key, request.end_key) for request in server.requests] == [("a", "z"), ("b", "z")]
-
-
-def test_a_broken_scan_goes_on_when_its_last_key_is_gone(open_client: Open, serve: Serve) -> None:
-    server = serve(stream("ab", then="UNAVAILABLE"), stream("cde"))
-    assert [item.key for item in open_client(server).scan(limit=4)] == ["a", "b", "c", "d"]
-
-
-def test_a_broken_scan_keeps_its_limit(open_client: Open, serve: Serve) -> None:
-    server = serve(stream("ab", then="UNAVAILABLE"), stream("bc"))
-    assert [item.key for item in open_client(server).scan(limit=3)] == ["a", "b", "c"]
-    assert [request.limit for request in server.requests] == [3, 2]
-
-
-def test_a_broken_reverse_scan_goes_on_below_its_last_key(open_client: Open, serve: Serve) -> None:
-    server = serve(stream("dc", then="UNAVAILABLE"), stream("ba"))
-    assert [item.key for item in open_client(server).scan(start="a", end="e", reverse=True, limit=4)] == list("dcba")
-    assert [(r.start_key, r.end_key, r.limit) for r in server.requests] == [("a", "e", 4), ("a", "c", 2)]
-
-
-def test_a_scan_that_broke_behind_its_last_item_is_finished(open_client: Open, serve: Serve) -> None:
-    server = serve(stream("ab", then="UNAVAILABLE"))
-    assert [item.key for item in open_client(server).scan(limit=2)] == ["a", "b"]
-    assert len(server.requests) == 1
-
-
-def test_a_scan_moves_to_the_next_endpoint(open_client: Open, serve: Serve) -> None:
-    first, second = serve(stream("a", then="UNAVAILABLE")), serve(stream("ab"))
-    assert [item.key for item in open_client(first, second).scan()] == ["a", "b"]
-    assert (len(first.requests), len(second.requests)) == (1, 1)
+def test_a_failed_page_is_retried_at_the_next_endpoint(open_client: Open, serve: Serve) -> None:
+    first, second = serve(page("x", "discarded"), page("a", "1"), refuse("UNAVAILABLE")), serve(page("b"))
+    assert keys_of(open_client(first, second).scan()) == "ab"
+    assert sent(second) == [(SNAPSHOT, "1", 0)]
 
 
 def test_a_refused_scan_is_not_repeated(open_client: Open, serve: Serve) -> None:
@@ -179,88 +238,52 @@ def test_a_refused_scan_is_not_repeated(open_client: Open, serve: Serve) -> None
 
 def test_a_scan_whose_server_falls_silent_ends(open_client: Open, serve: Serve) -> None:
     released = threading.Event()
-
-    def silent(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        yield kv_pb2.ScanResponse(key="a", value="1", version=1)
-        released.wait(10)
-
-    scan = open_client(serve(silent), timeout=0.3).scan()
+    server = serve(page("a", "1"), lambda request, context: released.wait(10) and kv_pb2.RangeResponse())
+    scan = open_client(server, timeout=0.3).scan(consistency="snapshot")
     assert next(scan).key == "a"
-    with pytest.raises(DeadlineExceeded, match=r"nothing for 0.3 seconds"):
+    with pytest.raises(DeadlineExceeded):
         next(scan)
     released.set()
 
 
 def test_a_reader_may_take_its_time(open_client: Open, serve: Serve) -> None:
-    scan = open_client(serve(stream("ab")), timeout=0.2).scan()
+    scan = open_client(serve(page("a", "1"), page("b")), timeout=0.2).scan(consistency="snapshot")
     assert next(scan).key == "a"
     time.sleep(0.5)
-    assert [item.key for item in scan] == ["b"]
+    assert keys_of(scan) == "b"
 
 
-def test_asyncio_a_reader_may_take_its_time(serve: Serve) -> None:
-    async def story() -> None:
-        async with AsyncClient(serve(stream("ab")).endpoint, timeout=0.2) as client:
-            keys = []
-            async for item in client.scan():
-                keys.append(item.key)
-                await asyncio.sleep(0.5)
-            assert keys == ["a", "b"]
-
-    asyncio.run(story())
-
-
-def test_a_scan_with_a_timeout_ends_then_however_well_it_goes(open_client: Open, serve: Serve) -> None:
-    def endless(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        for number in range(10**9):
-            if not context.is_active():
-                return
-            yield kv_pb2.ScanResponse(key=f"{number:09}", value="1", version=1)
-
+@pytest.mark.parametrize("keys", ["a", ""])
+def test_the_timeout_ends_a_scan_that_makes_progress(open_client: Open, serve: Serve, keys: str) -> None:
     with pytest.raises(DeadlineExceeded):
-        for _ in open_client(serve(endless)).scan(timeout=0.3):
+        for _ in open_client(serve(page(keys, "more"))).scan(timeout=0.3):
             pass
 
 
-def test_a_broken_scan_ends_at_its_deadline(open_client: Open, serve: Serve) -> None:
+def test_the_timeout_covers_all_pages_and_buffered_entries(open_client: Open, serve: Serve, clock: Clock) -> None:
+    server = serve(page("a", "1"), page("bc"))
+    scan = open_client(server).scan(consistency="stale", timeout=100)
+    assert next(scan).key == "a"
+    clock.now += 60
+    assert next(scan).key == "b"
+    assert server.times_left == pytest.approx([100, 40], abs=5)
+
+    clock.now += 40
+    with pytest.raises(DeadlineExceeded):
+        next(scan)
+
+
+def test_retries_end_at_the_deadline_of_the_scan(open_client: Open, serve: Serve) -> None:
     with pytest.raises(Unavailable):
-        list(open_client(serve(stream("a", then="UNAVAILABLE", retry_after=1.0))).scan(timeout=1.9))
+        list(open_client(serve(page("a", "1"), refuse("UNAVAILABLE", retry_after=1.0))).scan(timeout=1.9))
 
 
-def test_a_scan_that_comes_no_further_gives_up(
-    open_client: Open, serve: Serve, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("kvstore._retry.WAIT_FIRST_SECONDS", 0.0001)
-    server = serve(stream("a", then="UNAVAILABLE"))
+@pytest.mark.usefixtures("no_waits")
+def test_each_page_has_all_retries(open_client: Open, serve: Serve) -> None:
+    server = serve(*[refuse("UNAVAILABLE")] * 10, page("a", "1"), refuse("UNAVAILABLE"))
     with pytest.raises(Unavailable):
-        list(open_client(server).scan())
-    assert len(server.requests) == 11
-
-
-def test_a_stream_that_was_taken_up_has_the_whole_time_for_each_entry(open_client: Open, serve: Serve) -> None:
-    gate = threading.Event()
-
-    def late(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        # Uses up most of the first wait.
-        gate.wait(0.8)
-        return iter(stream("", then="UNAVAILABLE", reason="NO_LEADER")(request, context))
-
-    def slow(request: Any, context: Any) -> Iterator[kv_pb2.ScanResponse]:
-        yield kv_pb2.ScanResponse(key="a", value="1", version=1)
-        gate.wait(0.8)
-        yield kv_pb2.ScanResponse(key="b", value="1", version=1)
-
-    assert [item.key for item in open_client(serve(late, slow), timeout=1.2).scan()] == ["a", "b"]
-
-
-@pytest.mark.parametrize(("code", "reason"), [("DATA_LOSS", "CORRUPTION"), ("INTERNAL", "INTERNAL")])
-def test_a_failure_that_stays_ends_a_scan(open_client: Open, serve: Serve, code: str, reason: str) -> None:
-    server = serve(stream("ab", then=code, reason=reason))
-    keys = []
-    with pytest.raises(KvError) as caught:
-        for item in open_client(server).scan():
-            keys.append(item.key)
-    assert (keys, caught.value.reason, len(server.requests)) == (["a", "b"], reason, 1)
+        list(open_client(server).scan(consistency="snapshot"))
+    assert len(server.requests) == 22
 
 
 def test_a_scan_costs_less_than_ten_times_a_range(endpoints: str) -> None:

@@ -82,7 +82,8 @@ def test_stream_connections_are_reused_and_close_when_idle(
     client = open_client(node.endpoint, route=False)
     client.put("a", 1)
     for _ in range(5):
-        assert len(list(client.scan())) == 1
+        with closing(client.watch(progress=True)) as watch:
+            assert next(watch).kind == "progress"
     assert node.connections() <= 2
     watches = [client.watch(progress=True) for _ in range(5)]
     assert all(next(watch).kind == "progress" for watch in watches)

@@ -523,16 +523,16 @@ class AsyncClient(AsyncHistoryMethods):
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> AsyncGenerator[Entry]:
-        """Like `range`, but uses one stream. Leaving the loop closes the stream, and a broken stream is resumed.
+        """Like `range`, but reads one state of the store, as an export needs.
 
-        filter: with a filter, it reads pages like `range`, because a filtered stream can be silent for long.
-        consistency: with "snapshot", it reads pages instead, because a paged snapshot survives a broken connection.
-        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each entry
-        at each endpoint.
+        A result of more than one page is read from a snapshot, which the scan renews while the loop takes entries. If
+        the snapshot is lost, for example after a minute without a request, the scan raises a `KvError` with the reason
+        SNAPSHOT_GONE. Use `range` if the loop must continue in a newer state.
+
+        consistency: "snapshot" takes a snapshot even for one page. With "stale" or "lease", each page has its own state.
+        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each page.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
-        if not walk.streamable:
-            return self._paged_items(walk, timeout)
         return transport.scan(self, walk, None if timeout is None else arguments.timeout(timeout))
 
     def query(

@@ -18,17 +18,17 @@ from kvstore._locking import advertised_ttl
 from kvstore._operations import GET_RING, Entry, Operation, Pages, Walk
 from kvstore._pipeline import RESPONSES, LoopPipeline, PipelinedError, is_instrumented, response_of
 from kvstore._retry import Attempts
+from kvstore._scan import Scan
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import LoopWatchdog
 from kvstore.errors import DeadlineExceeded, from_rpc, from_transport, metadata_of
-from kvstore.v1.kv_pb2 import ScanRequest
 
 if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
 
 
-#: The longest time that a range may block the event loop while it yields the entries of a page.
+#: The longest time that a range or scan may block the event loop while it yields the entries of a page.
 TURN_SECONDS = 0.001
 
 
@@ -146,49 +146,19 @@ async def items[T](client: AsyncClient, pages: Pages[T], timeout: float) -> Asyn
 
 
 async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry]:
-    """Yields the entries of a scan, and resumes its stream after a failure."""
-    wait = client._timeout if timeout is None else timeout
-    attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
-    while True:
-        number, slot = client._stream_slot()
-        operation = walk.stream()
-        whole = None if timeout is None else attempts.time_left()
-        request = cast(ScanRequest, operation.request)
-        call = slot.stub.Scan(request, timeout=whole, metadata=client._endpoints.headers)
-        answers = aiter(call)
-        cancels = _cancels()
-        with LoopWatchdog(wait, call.cancel, first=attempts.time_left()) as watchdog:
-            try:
-                while True:
-                    # Guard only the wait: an exception thrown in at the `yield` belongs to the consumer.
-                    try:
-                        answer = await anext(answers, None)
-                    except grpc.RpcError as failure:
-                        error = from_rpc(failure, write=False)
-                        break
-                    except asyncio.CancelledError:
-                        if _cancels() > cancels or not (watchdog.barked or client._endpoints.closed):
-                            raise
-                        closed = from_transport("the client was closed", write=False)
-                        error = watchdog.error() if watchdog.barked else closed
-                        break
-                    if answer is None:
-                        return
-                    watchdog.resting()
-                    entry = operation.decode(answer)
-                    if entry is not None:
-                        yield entry
-                        attempts.step()
-                    if walk.finished:
-                        return
-                    watchdog.waiting(attempts.time_left())
-            finally:
-                call.cancel()
-                slot.release()
-        client._endpoints.failed(number, error)
-        if client._endpoints.closed:
-            raise error
-        await asyncio.sleep(attempts.wait_after(error, number))
+    """Yields the entries of a scan. `timeout` covers all of its pages."""
+    state, turn = Scan(walk, timeout), Turn()
+    while not state.finished:
+        if turn.is_over():
+            await asyncio.sleep(0)
+            turn = Turn()
+
+        client._endpoints.check()
+        left = state.time_left()
+        if (page := state.due_page()) is not None:
+            state.add(await client._run(page, left))
+        else:
+            yield state.take()
 
 
 async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Change]:

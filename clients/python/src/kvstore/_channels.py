@@ -44,9 +44,9 @@ OPTIONS: list[Option] = [
     # This package does its own retries.
     ("grpc.enable_retries", 0),
 ]
-#: The thread that reads a scan fetches its messages itself. Handing each over from another thread takes twice the time.
+#: The thread that reads a watch fetches its messages itself, which avoids a handover from a gRPC thread for each.
 #: This feature makes gRPC's own fork support hang.
-SCAN_IN_ONE_THREAD = ("SingleThreadedUnaryStream", 1)
+READ_IN_ONE_THREAD = ("SingleThreadedUnaryStream", 1)
 #: gRPC takes a proxy from the environment (`http_proxy`) for every address. A proxy cannot reach this machine's loopback.
 NO_PROXY = ("grpc.enable_http_proxy", 0)
 #: gRPC closes the connection of a channel that has carried no stream for this long, or for up to twice as long.
@@ -117,16 +117,16 @@ class ThreadConnector(Connector):
         return self._open(address, secure, [], self.interceptors)
 
     def for_streams(self, address: str, secure: bool) -> grpc.Channel:
-        """Returns a channel to `address` for watches, scans and sessions."""
+        """Returns a channel to `address` for watches and sessions."""
         if green.is_cooperative():
-            # Without SCAN_IN_ONE_THREAD, all streams of the channel share one thread of gevent's pool.
+            # Without READ_IN_ONE_THREAD, all streams of the channel share one thread of gevent's pool.
             channel = self._open(address, secure, _stream_options(), self.interceptors)
             green.reserve_thread(channel)
             return channel
 
         if GRPC_FORK_SUPPORT:
             return self._open(address, secure, _stream_options(), self.interceptors)
-        options = [*_stream_options(), SCAN_IN_ONE_THREAD]
+        options = [*_stream_options(), READ_IN_ONE_THREAD]
         return self._open(address, secure, options, (*self.interceptors, DrainingInterceptor()))
 
     def _open(self, address: str, secure: bool, extra: list[Option], interceptors: tuple[Any, ...]) -> grpc.Channel:
@@ -156,7 +156,7 @@ class LoopConnector(Connector):
         return channel
 
     def for_streams(self, address: str, secure: bool) -> grpc.aio.Channel:
-        """Returns a channel to `address` for watches, scans and sessions."""
+        """Returns a channel to `address` for watches and sessions."""
         return self(address, secure, _stream_options())
 
 

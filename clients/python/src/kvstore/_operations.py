@@ -415,7 +415,7 @@ def stats() -> Operation[Stats]:
 
 
 class Walk:
-    """A cursor over a range, read in pages or as a stream. It builds the next request."""
+    """A cursor over a range, read in pages. It builds the next request."""
 
     def __init__(
         self,
@@ -437,23 +437,25 @@ class Walk:
             "prefix": arguments.optional_text("prefix", prefix),
             "reverse": arguments.flag("reverse", reverse),
             "keys_only": arguments.flag("keys_only", keys_only),
-            "consistency": _consistency(consistency),
             "filter": arguments.instances("filter", filter, kv_pb2.FieldTest),
             "fields": arguments.texts("fields", fields),
         }
-        #: False if a scan must read pages: a broken stream would lose its snapshot, and a filtered stream can be
-        #: silent for longer than any timeout.
-        self.streamable = consistency != "snapshot" and not self._query["filter"]
-        self._left = arguments.whole("limit", limit, arguments.U64_MAX)
+        self._limit = arguments.whole("limit", limit, arguments.U64_MAX)
         self._page_size = arguments.whole("page_size", page_size)
-        self._last: str | None = None
+        self.restart(consistency)
+
+    def restart(self, consistency: Consistency) -> None:
+        """Moves the cursor to the beginning of the range, and sets the consistency level of its pages."""
+        self._query["consistency"] = _consistency(consistency)
+        self.consistency = consistency
+        self._left = self._limit
         self._token = ""
         #: True if nothing follows the last read entry.
         self.finished = False
 
-    def page(self) -> Operation[list[Entry]]:
-        """Reads the next page."""
-        return self._page(lambda response: [entry(item) for item in response.items])
+    def page(self, size: int | None = None) -> Operation[list[Entry]]:
+        """Reads the next page. `size` overrides the page size."""
+        return self._page(lambda response: [entry(item) for item in response.items], size or self._page_size)
 
     def folder_page(self, delimiter: str) -> Operation[list[Entry | str]]:
         """Reads the next page of entries and common prefixes, merged in key order."""
@@ -464,10 +466,11 @@ class Walk:
             items.sort(key=lambda item: item if isinstance(item, str) else item.key, reverse=self._query["reverse"])
             return items
 
-        return self._page(merge, delimiter)
+        return self._page(merge, self._page_size, delimiter)
 
-    def _page[T](self, decode: Callable[[kv_pb2.RangeResponse], list[T]], delimiter: str = "") -> Operation[list[T]]:
-        size = self._page_size
+    def _page[T](
+        self, decode: Callable[[kv_pb2.RangeResponse], list[T]], size: int | None, delimiter: str = ""
+    ) -> Operation[list[T]]:
         if self._left is not None and self._left < (PAGE_SIZE_USUAL if size is None else size):
             size = self._left
         request = kv_pb2.RangeRequest(**self._query, limit=size, page_token=self._token, delimiter=delimiter)
@@ -485,27 +488,6 @@ class Walk:
             self._left -= len(items)
         self.finished = not self._token or self._left == 0
         return items
-
-    def stream(self) -> Operation[Entry | None]:
-        """Streams the rest of the range. A duplicate response decodes to `None`.
-
-        A broken stream is resumed at the last key. An ascending scan receives that key again, because the key's
-        successor may exceed the maximum key length.
-        """
-        query, limit = dict(self._query), self._left
-        if self._last is not None:
-            query["end_key" if query["reverse"] else "start_key"] = self._last
-            limit = limit if limit is None or query["reverse"] else limit + 1
-        return Operation("scan", kv_pb2.ScanRequest(**query, limit=limit), self._streamed)
-
-    def _streamed(self, answer: kv_pb2.ScanResponse) -> Entry | None:
-        if answer.key == self._last:
-            return None
-        self._last = answer.key
-        if self._left is not None:
-            self._left -= 1
-            self.finished = self._left == 0
-        return entry(answer)
 
 
 class FolderPages:

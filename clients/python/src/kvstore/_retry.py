@@ -59,26 +59,23 @@ class StallLimit:
 
 
 class Attempts:
-    """The attempts of one call, or of one step of a scan in which each step has its own `timeout`."""
+    """The attempts of one call."""
 
     def __init__(
         self,
         timeout: float,
         *,
         endpoints: int = 1,
-        renewed: bool = False,
         failover: bool = False,
         clock: Callable[[], float] = time.monotonic,
         jitter: Callable[[], float] = random.random,
     ) -> None:
         self._clock = clock
         self._jitter = jitter
-        self._timeout = arguments.timeout(timeout)
-        self._renewed = renewed
+        timeout = arguments.timeout(timeout)
         self._begun = clock()
         self._deadline = self._begun + timeout
         self._retries = 0
-        self._timeouts = 0
         self._endpoints = endpoints
         #: The endpoints without a connection. `None` once something was sent: its node may soon
         #: return.
@@ -118,13 +115,6 @@ class Attempts:
             self._unreachable = None
             return 0.0
 
-        if self._renewed and error.code == "DEADLINE_EXCEEDED" and self._timeouts + 1 < self._endpoints:
-            # The node may be frozen or only slow, so each other endpoint also gets the whole timeout.
-            self._timeouts += 1
-            self._unreachable = None
-            self._deadline = self._clock() + self._timeout
-            return 0.0
-
         window = min(WAIT_MAX_SECONDS, WAIT_FIRST_SECONDS * (1 << self._retries))
         patience = self._patience(error, asked)
         wait = min(max(self._jitter() * window, error.retry_after), patience)
@@ -148,12 +138,3 @@ class Attempts:
         if self._unreachable is None or len(self._unreachable) < self._endpoints:
             return math.inf
         return self._begun + UNREACHABLE_SECONDS - self._clock()
-
-    def step(self) -> None:
-        """Records that a scan has made progress, which resets the retry count."""
-        self._unreachable = None
-        self._retries = 0
-        self._timeouts = 0
-        self._unknown = None
-        if self._renewed:
-            self._deadline = self._clock() + self._timeout

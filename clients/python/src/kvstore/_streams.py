@@ -1,4 +1,4 @@
-"""The channels for watches, scans and sessions.
+"""The channels for watches and sessions.
 
 A server limits the concurrent streams of an HTTP/2 connection, and gRPC queues further calls without an error.
 Streams therefore have their own channels, so that unary calls never wait behind them, and each channel carries a

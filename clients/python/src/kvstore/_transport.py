@@ -16,10 +16,10 @@ from kvstore._locking import advertised_ttl
 from kvstore._operations import GET_RING, Entry, Operation, Pages, Walk
 from kvstore._pipeline import RESPONSES, PipelinedError, ThreadPipeline, is_instrumented, response_of
 from kvstore._retry import Attempts
+from kvstore._scan import Scan
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import ThreadWatchdog
 from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
-from kvstore.v1.kv_pb2 import ScanRequest
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 if TYPE_CHECKING:
@@ -134,51 +134,15 @@ def items[T](client: Client, pages: Pages[T], timeout: float) -> Generator[T]:
 
 
 def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry]:
-    """Yields the entries of a scan, and resumes its stream after a failure."""
-    wait = client._timeout if timeout is None else timeout
-    attempts = Attempts(wait, endpoints=len(client._endpoints), renewed=timeout is None)
-    while True:
-        with FORKS:
-            forks = FORKS.count
-            number, slot = client._stream_slot()
-            operation = walk.stream()
-            whole = None if timeout is None else attempts.time_left()
-            request = cast(ScanRequest, operation.request)
-            call = slot.stub.Scan(request, timeout=whole, metadata=client._endpoints.headers)
-            answers = iter(call)
-            # Interceptors such as OpenTelemetry's may return a plain generator, which only the reading thread can
-            # close.
-            cancel = getattr(call, "cancel", None)
-            if cancel is not None:
-                FORKS.ends(call)
-        with ThreadWatchdog(wait, cancel or time.monotonic, first=attempts.time_left()) as watchdog:
-            try:
-                while True:
-                    with FORKS:
-                        if FORKS.count != forks:
-                            break
-                        answer = next(answers, None)
-                    if answer is None:
-                        return
-                    watchdog.resting()
-                    entry = operation.decode(answer)
-                    if entry is not None:
-                        yield entry
-                        attempts.step()
-                    if walk.finished:
-                        return
-                    watchdog.waiting(attempts.time_left())
-            except grpc.RpcError as failure:
-                error = watchdog.error() if watchdog.barked else from_rpc(failure, write=False)
-            finally:
-                (cancel or cast(Any, call).close)()
-                slot.release()
-        if FORKS.count != forks and not watchdog.barked:
-            continue  # A fork has ended the stream.
-        client._endpoints.failed(number, error)
-        if client._endpoints.closed:
-            raise error
-        time.sleep(attempts.wait_after(error, number))
+    """Yields the entries of a scan. `timeout` covers all of its pages."""
+    state = Scan(walk, timeout)
+    while not state.finished:
+        client._endpoints.check()
+        left = state.time_left()
+        if (page := state.due_page()) is not None:
+            state.add(client._run(page, left))
+        else:
+            yield state.take()
 
 
 def watch(client: Client, watching: Watching) -> Generator[Change]:
@@ -198,7 +162,8 @@ def watch(client: Client, watching: Watching) -> Generator[Change]:
                     return
                 raise
             answers = iter(call)
-            # As in a scan, interceptors may return a plain generator.
+            # Interceptors such as OpenTelemetry's may return a plain generator, which only the reading thread can
+            # close.
             cancel = getattr(call, "cancel", None)
             if cancel is not None:
                 FORKS.ends(call)

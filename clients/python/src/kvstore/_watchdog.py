@@ -9,8 +9,6 @@ import threading
 import time
 from collections.abc import Callable
 
-from kvstore.errors import DeadlineExceeded
-
 
 class Watchdog:
     """Calls `end` when the time between `waiting` and `resting` exceeds the limit."""
@@ -27,16 +25,11 @@ class Watchdog:
 
     def waiting(self, seconds: float) -> None:
         """Starts waiting for a response."""
-        self._seconds = seconds
         self._deadline = time.monotonic() + seconds
 
     def resting(self) -> None:
         """Stops waiting, because the response has arrived."""
         self._deadline = math.inf
-
-    def error(self) -> DeadlineExceeded:
-        """Returns the error of a stream that the watchdog has ended."""
-        return DeadlineExceeded(f"the server has sent nothing for {self._seconds:.1f} seconds", "DEADLINE_EXCEEDED")
 
     def _check(self) -> float | None:
         """Returns the seconds until the next check; `None` when there is none."""

@@ -98,7 +98,8 @@ class KvServiceStub:
     """
     Scan: _grpc.UnaryStreamMultiCallable[_kv_pb2.ScanRequest, _kv_pb2.ScanResponse]
     """Streams all keys in a range, in key order. The server's memory use does not depend on the size
-    of the range.
+    of the range. A linearizable scan returns one state of the keys, from a snapshot if it is large.
+    If that snapshot is lost, the stream ends with UNAVAILABLE.
 
     In REST, the response is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent
     events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
@@ -110,9 +111,9 @@ class KvServiceStub:
     """
     Watch: _grpc.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.WatchResponse]
     """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-    order, and each change is delivered once between two resume tokens. The first token is sent as
-    soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
-    when the node stops.
+    order, and each change is delivered once between two resume tokens. No token divides a
+    transaction or an atomic batch. The first token is sent as soon as the watch is up to date;
+    after that, a token is sent at least every 30 seconds, and when the node stops.
 
     A watch can be resumed from a token on any node, even after restarts, leader changes, replica
     moves and reshardings. If the changes after the token are no longer retained, or the data was
@@ -231,7 +232,8 @@ class KvServiceAsyncStub(KvServiceStub):
     """
     Scan: _aio.UnaryStreamMultiCallable[_kv_pb2.ScanRequest, _kv_pb2.ScanResponse]  # type: ignore[assignment]
     """Streams all keys in a range, in key order. The server's memory use does not depend on the size
-    of the range.
+    of the range. A linearizable scan returns one state of the keys, from a snapshot if it is large.
+    If that snapshot is lost, the stream ends with UNAVAILABLE.
 
     In REST, the response is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent
     events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
@@ -243,9 +245,9 @@ class KvServiceAsyncStub(KvServiceStub):
     """
     Watch: _aio.UnaryStreamMultiCallable[_kv_pb2.WatchRequest, _kv_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-    order, and each change is delivered once between two resume tokens. The first token is sent as
-    soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
-    when the node stops.
+    order, and each change is delivered once between two resume tokens. No token divides a
+    transaction or an atomic batch. The first token is sent as soon as the watch is up to date;
+    after that, a token is sent at least every 30 seconds, and when the node stops.
 
     A watch can be resumed from a token on any node, even after restarts, leader changes, replica
     moves and reshardings. If the changes after the token are no longer retained, or the data was
@@ -427,7 +429,8 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_kv_pb2.ScanResponse], _abc.AsyncIterator[_kv_pb2.ScanResponse]]:
         """Streams all keys in a range, in key order. The server's memory use does not depend on the size
-        of the range.
+        of the range. A linearizable scan returns one state of the keys, from a snapshot if it is large.
+        If that snapshot is lost, the stream ends with UNAVAILABLE.
 
         In REST, the response is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent
         events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
@@ -451,9 +454,9 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_kv_pb2.WatchResponse], _abc.AsyncIterator[_kv_pb2.WatchResponse]]:
         """Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-        order, and each change is delivered once between two resume tokens. The first token is sent as
-        soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
-        when the node stops.
+        order, and each change is delivered once between two resume tokens. No token divides a
+        transaction or an atomic batch. The first token is sent as soon as the watch is up to date;
+        after that, a token is sent at least every 30 seconds, and when the node stops.
 
         A watch can be resumed from a token on any node, even after restarts, leader changes, replica
         moves and reshardings. If the changes after the token are no longer retained, or the data was
