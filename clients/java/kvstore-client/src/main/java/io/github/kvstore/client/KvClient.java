@@ -535,17 +535,21 @@ public final class KvClient implements AutoCloseable {
   }
 
   /**
-   * Returns the entries of a range over one server stream, which resumes after a broken connection.
-   * The client's timeout limits the wait for each entry. Close the stream unless you read it to the
-   * end.
+   * Returns the entries of a range in one state of the store, as an export needs. The client's
+   * timeout applies to each page.
+   *
+   * <p>A result of more than one page is read from a snapshot, which the scan renews while entries
+   * are consumed. If the snapshot is lost, for example after a minute without a request, the stream
+   * throws a {@link KvException} with the reason {@code SNAPSHOT_GONE}. Use {@link
+   * #range(KeyRange)} if the read must continue in a newer state.
    */
   public Stream<Entry> scan(KeyRange range) {
     return scan(range, RangeOptions.defaults());
   }
 
   /**
-   * Like {@link #scan(KeyRange)}, with options other than a page size. With a filter or snapshot
-   * consistency, the scan reads pages.
+   * Like {@link #scan(KeyRange)}, with options other than a page size. Snapshot consistency takes a
+   * snapshot even for one page. With stale or lease consistency, each page has its own state.
    */
   public Stream<Entry> scan(KeyRange range, RangeOptions options) {
     return new Scan(async, range, options, null).stream();

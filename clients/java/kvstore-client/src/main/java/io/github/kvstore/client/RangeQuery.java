@@ -56,10 +56,23 @@ record RangeQuery<T>(
         request.build(), options.limit == 0 ? Long.MAX_VALUE : options.limit, itemsOf);
   }
 
+  RangeQuery<T> withConsistency(Consistency consistency) {
+    return new RangeQuery<>(
+        request.toBuilder().setConsistency(consistency.toProto()).build(), remaining, itemsOf);
+  }
+
   @Override
   public Call<?, ?, Page<T>> page(AsyncKvClient client) {
-    var limited = request.toBuilder();
-    if (remaining < (request.hasLimit() ? request.getLimit() : USUAL_PAGE_SIZE)) {
+    return page(client, request.toBuilder());
+  }
+
+  /** Like {@link #page(AsyncKvClient)}, with a size that applies only to this page. */
+  Call<?, ?, Page<T>> page(AsyncKvClient client, int size) {
+    return page(client, request.toBuilder().setLimit(size));
+  }
+
+  private Call<?, ?, Page<T>> page(AsyncKvClient client, RangeRequest.Builder limited) {
+    if (remaining < (limited.hasLimit() ? limited.getLimit() : USUAL_PAGE_SIZE)) {
       limited.setLimit((int) remaining);
     }
     return Call.of(

@@ -17,6 +17,7 @@ import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Consumer;
 
 /**
  * The state that all views of a client share: endpoints, routing and lifecycle.
@@ -121,16 +122,24 @@ final class Transport {
 
   /** Makes a blocking call. */
   <R, T> T execute(Call<?, R, T> call, Duration timeout) {
+    return execute(call, timeout, future -> {});
+  }
+
+  /** Makes a blocking call, and passes {@code onStart} a future that cancels the call. */
+  <R, T> T execute(Call<?, R, T> call, Duration timeout, Consumer<Future<?>> onStart) {
     Threads.checkMayBlock();
     if (Thread.currentThread().isInterrupted()) {
       throw Errors.interrupted();
     }
     long started = System.nanoTime();
     CompletableFuture<R> future = invoke(call, timeout);
+    onStart.accept(future);
     R response = null;
     KvException error = null;
     try {
       response = Futures.await(future);
+    } catch (CancellationException e) {
+      error = abandoned(call, "the call was cancelled");
     } catch (KvException e) {
       error =
           e.code() == Code.CANCELLED && Thread.currentThread().isInterrupted()

@@ -181,7 +181,7 @@ class FrozenNodeTest {
     startOpeningCases(name, opener, scan);
 
     start(
-        name + " frozen in mid-stream",
+        name + " frozen in mid-page",
         test -> {
           test.relay.freezeAfter(50_000);
           scan.run(test);

@@ -13,8 +13,6 @@ import io.github.kvstore.v1.RenewLeasesRequest;
 import io.github.kvstore.v1.RenewLeasesResponse;
 import io.github.kvstore.v1.RevokeLeaseRequest;
 import io.github.kvstore.v1.RevokeLeaseResponse;
-import io.github.kvstore.v1.ScanRequest;
-import io.github.kvstore.v1.ScanResponse;
 import io.github.kvstore.v1.SessionRequest;
 import io.github.kvstore.v1.SessionResponse;
 import io.github.kvstore.v1.WatchRequest;
@@ -72,7 +70,6 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   }
 
   final Inbox<WatchRequest, WatchResponse> watches = new Inbox<>();
-  final Inbox<ScanRequest, ScanResponse> scans = new Inbox<>();
   final Inbox<RangeRequest, RangeResponse> ranges = new Inbox<>();
   final Inbox<PutRequest, PutResponse> puts = new Inbox<>();
   final Inbox<RenewLeasesRequest, RenewLeasesResponse> renewals = new Inbox<>();
@@ -91,11 +88,6 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   @Override
   public void watch(WatchRequest request, StreamObserver<WatchResponse> out) {
     watches.add(request, out);
-  }
-
-  @Override
-  public void scan(ScanRequest request, StreamObserver<ScanResponse> out) {
-    scans.add(request, out);
   }
 
   @Override

@@ -1,24 +1,12 @@
 package io.github.kvstore.client;
 
 import static org.assertj.core.api.Assertions.assertThat;
-import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.time.Duration;
 import org.junit.jupiter.api.Test;
 
 /** A silent node may only be slow, so it gets the whole timeout. */
 class SlowNodeTest extends ScriptedCluster {
-  @Test
-  void scanGivesEveryEndpointTheWholeTimeout() {
-    long started = System.nanoTime();
-    assertThatThrownBy(
-            () -> client.withTimeout(Duration.ofSeconds(1)).scan(KeyRange.prefix("a")).toList())
-        .isInstanceOf(DeadlineExceededException.class);
-
-    assertThat(Duration.ofNanos(System.nanoTime() - started))
-        .isGreaterThanOrEqualTo(Duration.ofSeconds(2));
-  }
-
   @Test
   void timedLockDoesNotCutItsPutShort() throws Exception {
     client.ring(); // Connects outside the lock's timeout.

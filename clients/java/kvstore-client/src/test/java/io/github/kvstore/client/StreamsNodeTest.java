@@ -3,6 +3,8 @@ package io.github.kvstore.client;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
@@ -113,6 +115,26 @@ class StreamsNodeTest {
     assertThat(client.scan(KeyRange.prefix(prefix)).toList())
         .hasSize(2501)
         .isEqualTo(client.range(KeyRange.prefix(prefix)).toList());
+  }
+
+  @Test
+  void onlyARangeSeesWritesAfterItsFirstEntry() {
+    client.batchPut(
+        IntStream.range(1000, 2500).boxed().collect(Collectors.toMap(i -> prefix + i, i -> i)));
+    List<Entry> before = client.range(KeyRange.prefix(prefix)).toList();
+
+    var scanned = new ArrayList<Entry>();
+    var ranged = new ArrayList<Entry>();
+    Iterator<Entry> scan = client.scan(KeyRange.prefix(prefix)).iterator();
+    Iterator<Entry> range = client.range(KeyRange.prefix(prefix)).iterator();
+    scanned.add(scan.next());
+    ranged.add(range.next());
+
+    client.batchPut(Map.of(prefix + 2400, 0, prefix + "new", 0));
+    scan.forEachRemaining(scanned::add);
+    range.forEachRemaining(ranged::add);
+    assertThat(scanned).isEqualTo(before);
+    assertThat(ranged).hasSize(1501).isEqualTo(client.range(KeyRange.prefix(prefix)).toList());
   }
 
   @Test
