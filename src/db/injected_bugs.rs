@@ -103,9 +103,13 @@ pub enum Bug {
     IgnoredLaterLocks,
     /// A cross-shard read ignores the transactions that run between its reads of two shards.
     IgnoredConcurrentTxns,
+    /// A watch delivers each shard's part of a transaction separately.
+    TornTxnInWatch,
+    /// A watch that starts now delivers the rest of the transactions that it has partly missed.
+    TornWatchStart,
     /// A write whose deadline passes after it was proposed is reported as not applied.
     TimeoutAsRejection,
-    /// The pages of a count or an aggregation show different states.
+    /// The pages of a scan, a count or an aggregation show different states.
     JobWithoutSnapshot,
     /// A transaction is aborted in some participants although its primary shard may commit it.
     BlindAbort,

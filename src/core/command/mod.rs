@@ -47,8 +47,9 @@ pub use self::txn::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
 pub use self::txn_step::{
-    Commit, CommitDecision, ParticipantResults, Prepare, PrepareNumber, PrepareNumbers,
-    PreparedResult, TxnId, TxnStep, TxnStepResult, put_votes, read_votes,
+    Commit, CommitDecision, PRIMARY_POSITION, ParticipantResults, Prepare, PrepareNumber,
+    PrepareNumbers, PreparedResult, TxnId, TxnPositions, TxnStep, TxnStepResult, put_votes,
+    read_votes,
 };
 pub use self::txn_update::Update;
 use crate::types::{Key, RequestId, Value, Version};

@@ -17,10 +17,10 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | step | tag (1), then as below; `1` prepare, `2` commit, `3` finish, `4` settle, `5` forget, `6` commit whose results have the documents of the gets |
+//! | step | tag (1), then as below; `1` prepare, `2` commit, `3` finish, `4` settle, `5` forget, `6` commit whose results have the documents of the gets; `7` followed by change log positions, and by the commit or finish that they belong to |
 //! | prepare | id (16), age (8), primary shard (varint), commit deadline (8), sub-transaction (see `txn_encoding.rs`) |
 //! | commit | id, age, commit deadline, fingerprint of the entire transaction (16), prepare numbers, sub-transaction, indexes of its conditions (count-prefixed varints), participants' failed conditions (likewise), read budget of each branch (2 varints), both branches |
-//! | prepare numbers | count (varint), each: shard, prepare number (varints) |
+//! | prepare numbers, change log positions | count (varint), each: shard, number (varints) |
 //! | branch | operation count (varint), each: `0` belongs to the primary, `1` a result, `2` an error |
 //! | finish | id, decision (1): `0` aborted, `1` operations, `2` otherwise; prepare number (varint) |
 //! | settle | id, commit deadline |
@@ -45,6 +45,14 @@ pub type PrepareNumber = u64;
 /// For each participant shard, the sequence number that it assigned when it prepared the
 /// transaction.
 pub type PrepareNumbers = Vec<(ShardId, PrepareNumber)>;
+
+/// For each shard that a transaction writes, the number of the first change log row that follows the
+/// transaction's locks. Watches use these positions to deliver the transaction's changes together.
+/// The list is empty below cluster version 8, and if the transaction writes at most one shard.
+pub type TxnPositions = Vec<(ShardId, u64)>;
+
+/// The position of the primary shard in a Commit. The primary replaces it with its own position.
+pub const PRIMARY_POSITION: u64 = 0;
 
 /// The result or error of an operation, computed during prepare.
 pub type PreparedResult = Result<OperationResult, OperationError>;
@@ -131,15 +139,19 @@ pub struct ParticipantResults {
     /// True if `lists` has the documents that the gets returned, for the record of the request id.
     /// Otherwise each get appears to have found nothing. Needs cluster version 8.
     pub has_reads: bool,
+    /// The change log positions, with [`PRIMARY_POSITION`] for the primary shard.
+    pub positions: TxnPositions,
 }
 
 /// The decision of a committed transaction, as sent to one participant.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitDecision {
     /// True if all conditions held.
     pub succeeded: bool,
     /// The sequence number that the participant assigned when it prepared the transaction.
     pub vote: PrepareNumber,
+    /// The change log positions, if they include this participant.
+    pub positions: TxnPositions,
 }
 
 /// The result of a two-phase commit step.
@@ -190,6 +202,7 @@ const FINISH: u8 = 3;
 const SETTLE: u8 = 4;
 const FORGET: u8 = 5;
 const COMMIT_WITH_READS: u8 = 6;
+const WITH_POSITIONS: u8 = 7;
 
 const ABORTED: u8 = 0;
 const OPERATIONS: u8 = 1;
@@ -218,13 +231,27 @@ impl TxnStep {
                     + 16 * rest.lists.iter().map(Vec::len).sum::<usize>()
                     + results.map(OperationResult::found_bytes).sum::<usize>()
             }
-            Self::Finish { .. } | Self::Settle { .. } => 0,
+            Self::Finish { .. } => 8 * self.positions().len(),
+            Self::Settle { .. } => 0,
             Self::Forget { ids } => 16 * ids.len(),
+        }
+    }
+
+    fn positions(&self) -> &[(ShardId, u64)] {
+        match self {
+            Self::Commit(commit) => &commit.rest.positions,
+            Self::Finish { decided: Some(decided), .. } => &decided.positions,
+            _ => &[],
         }
     }
 
     /// Appends the encoded step to `buffer`.
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
+        if !self.positions().is_empty() {
+            buffer.push(WITH_POSITIONS);
+            put_votes(buffer, self.positions());
+        }
+
         match self {
             Self::Prepare(Prepare { id, age, home, not_after, part }) => {
                 buffer.push(PREPARE);
@@ -261,8 +288,8 @@ impl TxnStep {
             Self::Finish { id, decided } => {
                 buffer.push(FINISH);
                 put_id(buffer, *id);
-                put_decision(buffer, decided.map(|decided| decided.succeeded));
-                put_varint(buffer, decided.map_or(0, |decided| decided.vote));
+                put_decision(buffer, decided.as_ref().map(|decided| decided.succeeded));
+                put_varint(buffer, decided.as_ref().map_or(0, |decided| decided.vote));
             }
             Self::Settle { id, not_after } => {
                 buffer.push(SETTLE);
@@ -282,7 +309,12 @@ impl TxnStep {
     /// Decodes a two-phase commit step. Its values reference the `bytes` buffer instead of copying
     /// it.
     pub(super) fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
-        let tag = cursor.u8()?;
+        let mut tag = cursor.u8()?;
+        let mut positions = TxnPositions::new();
+        if tag == WITH_POSITIONS {
+            positions = read_votes(cursor)?;
+            tag = cursor.u8().filter(|tag| [COMMIT, COMMIT_WITH_READS, FINISH].contains(tag))?;
+        }
         if tag == FORGET {
             return Some(Self::Forget { ids: read_many(cursor, read_id)? });
         }
@@ -309,11 +341,13 @@ impl TxnStep {
                     room: [cursor.varint()?, cursor.varint()?],
                     lists: [read_list(cursor)?, read_list(cursor)?],
                     has_reads: tag == COMMIT_WITH_READS,
+                    positions,
                 },
             }),
             FINISH => {
                 let (decision, vote) = (read_decision(cursor)?, cursor.varint()?);
-                let decided = picked(decision).map(|succeeded| CommitDecision { succeeded, vote });
+                let decided =
+                    picked(decision).map(|succeeded| CommitDecision { succeeded, vote, positions });
                 Self::Finish { id, decided }
             }
             SETTLE => Self::Settle { id, not_after: read_time(cursor)? },
@@ -380,7 +414,7 @@ impl TxnStepResult {
     }
 }
 
-/// Encodes the sequence numbers of the participants' prepare steps, and appends them to `buffer`.
+/// Appends [`PrepareNumbers`] or [`TxnPositions`] to `buffer`.
 pub fn put_votes(buffer: &mut Vec<u8>, votes: &[(ShardId, PrepareNumber)]) {
     put_varint(buffer, votes.len() as u64);
     for (shard, vote) in votes {
@@ -499,14 +533,11 @@ pub(super) mod tests {
 
     fn rests() -> impl Strategy<Value = ParticipantResults> {
         let list = || vec(prop::option::of(foreseen()), 0..4);
-        let positions = || any::<Vec<u32>>();
-        (positions(), positions(), any::<[u64; 2]>(), list(), list(), any::<bool>()).prop_map(
-            |(conditions, failed, room, operations, otherwise, has_reads)| ParticipantResults {
-                conditions,
-                failed,
-                room,
-                lists: [operations, otherwise],
-                has_reads,
+        let indexes = any::<(Vec<u32>, Vec<u32>)>();
+        (indexes, any::<[u64; 2]>(), list(), list(), any::<bool>(), all_votes()).prop_map(
+            |((conditions, failed), room, operations, otherwise, has_reads, positions)| {
+                let lists = [operations, otherwise];
+                ParticipantResults { conditions, failed, room, lists, has_reads, positions }
             },
         )
     }
@@ -522,8 +553,8 @@ pub(super) mod tests {
                 TxnStep::Commit(Commit { id, age, not_after, fingerprint, votes, part, rest })
             },
         );
-        let decided = (any::<bool>(), any::<u64>())
-            .prop_map(|(succeeded, vote)| CommitDecision { succeeded, vote });
+        let decided = (any::<bool>(), any::<u64>(), all_votes())
+            .prop_map(|(succeeded, vote, positions)| CommitDecision { succeeded, vote, positions });
         prop_oneof![
             prepare,
             commit,

@@ -17,12 +17,13 @@
 //! Bit 3 marks a continuous change log (`held_expiry.rs`).
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use kvstore_core::command::etcd::Revision;
-use kvstore_core::command::{ChangeLogUpdate, EntryRules};
+use kvstore_core::command::{ChangeLogUpdate, EntryRules, PRIMARY_POSITION, TxnId, TxnPositions};
 use kvstore_core::error::{Error, Reason, Result};
-use kvstore_core::types::{Key, Value, Version};
+use kvstore_core::types::{Key, ShardId, Value, Version};
 use kvstore_storage::engine::{Direction, KeyRange, Reader};
 use kvstore_storage::util::caching::without_caching;
 use kvstore_storage::util::coding::Cursor;
@@ -30,7 +31,7 @@ use kvstore_storage::util::time::Timestamp;
 use smallvec::SmallVec;
 
 use super::entry_batch::EntryBatch;
-use super::events::{Header, put_gone, put_leased, put_stored, put_touched};
+use super::events::{Header, insert_marker, put_gone, put_leased, put_stored, put_touched};
 use super::key_history::rows::VersionOperation;
 use super::record::{EXPIRIES_END, EXPIRY, HISTORY, RowKey};
 use super::{CommandBatch, Lifetime, Removal};
@@ -301,6 +302,37 @@ impl CommandBatch<'_> {
         if is_recorded && !injected_bugs::is(Bug::UnloggedTouch) {
             put_touched(&mut self.writing.events, key, version);
         }
+    }
+
+    /// Returns the position that a Prepare reports, if transactions can be marked.
+    pub(super) fn txn_position(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.head.history.filter(|_| self.rules.is_version_8())?.next)
+    }
+
+    /// Marks the current change as a participant's part of a transaction. The row is written even if
+    /// it has no events, because watchers wait for it.
+    pub(super) fn mark_change(&mut self, id: TxnId, positions: &[(ShardId, u64)]) {
+        if self.head.history.is_some() && !positions.is_empty() {
+            insert_marker(&mut self.writing.events, id, positions);
+        }
+    }
+
+    /// Marks the current change as the primary shard's part of a transaction, unless it has no events.
+    /// Returns the transaction's final positions, given those of its Commit.
+    pub(super) fn mark_commit(&mut self, id: TxnId, proposed: &[(ShardId, u64)]) -> TxnPositions {
+        let own = self.head.history.filter(|_| !self.writing.events.is_empty()).map(|it| it.next);
+        let resolve = |&(shard, position): &(ShardId, u64)| {
+            Some((shard, if position == PRIMARY_POSITION { own? } else { position }))
+        };
+        let positions: TxnPositions = proposed.iter().filter_map(resolve).collect();
+        if positions.len() < 2 {
+            return TxnPositions::new();
+        }
+
+        if own.is_some() {
+            self.mark_change(id, &positions);
+        }
+        positions
     }
 
     /// Adds a key to the expiry index.

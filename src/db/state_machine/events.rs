@@ -5,6 +5,7 @@
 //! |---|---|
 //! | 0..8 | the shard's clock at the change, in milliseconds since 1970 |
 //! | 8..16 | total bytes of all earlier change rows |
+//! | slice after the tag `12` | only in a cross-shard transaction's row: its id (16), and its change log positions |
 //! | rest | the events, concatenated |
 //!
 //! | Event | Fields |
@@ -16,12 +17,13 @@
 //! | `8` written, `9` expired, both in etcd mode | key (slice), revision (varint), the new and the previous document row (slices, empty if there is none) |
 //! | `10`, `11` | as `8` and `9` with only the header of the previous row, then the size of its value (varint); see `etcd/detached.rs` |
 //!
-//! A row without events makes watchers reread the shard's state, for example because the change was
+//! A row with only the header makes watchers reread the shard's state, for example because the change was
 //! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
 
 use bytes::Bytes;
 use kvstore_core::command::etcd::{Record, Revision};
-use kvstore_core::types::{Key, LeaseId, Value, Version};
+use kvstore_core::command::{TxnId, TxnPositions, put_votes, read_votes};
+use kvstore_core::types::{Key, LeaseId, ShardId, Value, Version};
 use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 use kvstore_storage::util::time::Timestamp;
 
@@ -38,6 +40,7 @@ const REVISED: u8 = 8;
 const REVISED_BY_EXPIRY: u8 = 9;
 const DETACHED: u8 = 10;
 const DETACHED_BY_EXPIRY: u8 = 11;
+const TXN_MARKER: u8 = 12;
 
 /// Size in bytes of the header that precedes the events in a change log row.
 pub(super) const HEADER_BYTES: usize = 16;
@@ -90,6 +93,14 @@ pub struct EtcdEvent {
     pub detached_bytes: Option<usize>,
 }
 
+/// Marks a change log row as one shard's part of a cross-shard transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TxnMarker {
+    pub(crate) id: TxnId,
+    /// Each of these shards has exactly one row with this marker, at or after its position.
+    pub(crate) positions: TxnPositions,
+}
+
 /// The fixed-size header of a change log row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
@@ -110,6 +121,35 @@ impl Header {
         let clock = Timestamp::from_millis(cursor.u64()?);
         Some(Self { clock, bytes_before: cursor.u64()? })
     }
+}
+
+/// Inserts a [`TxnMarker`] before the events.
+pub(super) fn insert_marker(events: &mut Vec<u8>, id: TxnId, positions: &[(ShardId, u64)]) {
+    let mut fields = id.0.to_be_bytes().to_vec();
+    put_votes(&mut fields, positions);
+
+    let events_bytes = events.len();
+    events.push(TXN_MARKER);
+    put_slice(events, &fields);
+    events.rotate_left(events_bytes);
+}
+
+/// Returns the fields of a row's marker, which are empty if it has none, and a cursor at its first event.
+fn split_row(row: &[u8]) -> Option<(&[u8], Cursor<'_>)> {
+    match row.get(HEADER_BYTES..)? {
+        [TXN_MARKER, rest @ ..] => {
+            let mut cursor = Cursor::new(rest);
+            Some((cursor.slice()?, cursor))
+        }
+        events => Some((&[], Cursor::new(events))),
+    }
+}
+
+/// Returns the marker of a cross-shard transaction's row.
+pub(crate) fn decode_marker(row: &[u8]) -> Option<TxnMarker> {
+    let (id, positions) = split_row(row)?.0.split_first_chunk()?;
+    let positions = read_votes(&mut Cursor::new(positions))?;
+    Some(TxnMarker { id: TxnId(u128::from_be_bytes(*id)), positions })
 }
 
 /// Appends a put event.
@@ -286,7 +326,7 @@ pub(crate) const fn is_resync_marker(row: &[u8]) -> bool {
 /// Returns the key of each event of a change row, including touches. Returns `None` if the row is
 /// malformed.
 pub(crate) fn changed_keys(row: &[u8]) -> Option<Vec<&str>> {
-    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let (_, mut cursor) = split_row(row)?;
     let mut keys = Vec::new();
     while !cursor.is_empty() {
         keys.push(EncodedEvent::read(&mut cursor)?.key);
@@ -296,8 +336,8 @@ pub(crate) fn changed_keys(row: &[u8]) -> Option<Vec<&str>> {
 
 /// Returns the keys of the expiry events of a change row.
 pub(super) fn expired_keys(row: &[u8]) -> impl Iterator<Item = &str> {
-    let mut cursor = Cursor::new(row.get(HEADER_BYTES..).unwrap_or_default());
-    let events = std::iter::from_fn(move || EncodedEvent::read(&mut cursor));
+    let mut parts = split_row(row);
+    let events = std::iter::from_fn(move || EncodedEvent::read(&mut parts.as_mut()?.1));
     events.filter(|event| event.tag == EXPIRED).map(|event| event.key)
 }
 
@@ -332,7 +372,7 @@ pub(super) fn summarize_revision(row: &[u8]) -> Option<Vec<EventSummary<'_>>> {
 /// Decodes the events of a change row, in order, without copying the values. Touches are omitted.
 /// Returns `None` if the row is malformed.
 pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
-    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let (_, mut cursor) = split_row(row)?;
     let mut events = Vec::new();
 
     while !cursor.is_empty() {
@@ -428,5 +468,25 @@ mod tests {
             assert_eq!(decode_events(&row.slice(..end)), None, "{end}");
         }
         assert_eq!(decode_events(&row.slice(..HEADER_BYTES)), Some(Vec::new()));
+    }
+
+    #[test]
+    fn marker_does_not_change_the_events() {
+        let marker =
+            TxnMarker { id: TxnId(7), positions: vec![(ShardId(1), 300), (ShardId(2), 4)] };
+        let row = |events: &[u8]| Bytes::from([&[0; HEADER_BYTES], events].concat());
+        let mut plain = Vec::new();
+        put_gone(&mut plain, b"a", Version(8), true);
+        let mut marked = plain.clone();
+        insert_marker(&mut marked, marker.id, &marker.positions);
+
+        let fields = [&7u128.to_be_bytes()[..], &[2, 1, 0xac, 2, 2, 4]].concat();
+        assert_eq!(marked, [&[12, 22], &fields[..], &plain].concat());
+        assert_eq!(decode_marker(&row(&marked)), Some(marker));
+        assert_eq!(decode_marker(&row(&plain)), None);
+        assert_eq!(decode_events(&row(&marked)), decode_events(&row(&plain)));
+        assert_eq!(changed_keys(&row(&marked)), Some(vec!["a"]));
+        assert_eq!(expired_keys(&row(&marked)).collect::<Vec<_>>(), ["a"]);
+        assert_eq!(decode_events(&row(&marked[..10])), None);
     }
 }

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | prepared transaction | `00 6c`, id (16) | prepare number, prepare time, commit deadline (8 each), primary shard (4), keys (count, slices), writes of both branches (each: count, writes) |
 //! | lock | `00 6b`, key | id (16), prepare number, age, commit deadline (8 each), primary shard (4), written (1), the document's suspended expiry time (8, 0 for none) |
-//! | decision | `00 64`, id | `0` aborted; or `1` committed, commit time, commit deadline (8 each), prepare numbers, outcome, and from cluster version 7 optionally the history time (8) |
+//! | decision | `00 64`, id | `0` aborted; or `1` committed, commit time, commit deadline (8 each), prepare numbers, outcome, and from cluster version 7 optionally the history time (8); or `2`, change log positions, and the fields of `1` |
 //!
 //! A write consists of key (slice), version, expiry (varints, 0 for none), and the document's row
 //! (slice, empty for a delete). The id is big-endian, other numbers are little-endian, and counts
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kvstore_core::command::{
     Attribution, Change, Command, CommitDecision, PrepareNumber, PrepareNumbers, TxnId, TxnOutcome,
-    TxnStep, put_votes, read_votes,
+    TxnPositions, TxnStep, put_votes, read_votes,
 };
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::{Key, LeaseId, ShardId, Value, Version};
@@ -48,6 +48,7 @@ pub(crate) const AGE_RANDOM_BITS: u32 = 16;
 
 const ABORTED: u8 = 0;
 const COMMITTED: u8 = 1;
+const COMMITTED_WITH_POSITIONS: u8 = 2;
 
 /// Counts of the cross-shard transactions that are still unresolved in this shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -111,6 +112,7 @@ pub struct Decision {
     pub(crate) outcome: TxnOutcome,
     /// See [`Verdict::time`].
     pub(crate) time: Option<Timestamp>,
+    pub(crate) positions: TxnPositions,
 }
 
 /// What a participant needs to know about a committed transaction.
@@ -122,16 +124,38 @@ pub struct Verdict {
     pub time: Option<Timestamp>,
 }
 
-impl Verdict {
-    /// Returns the Finish step of the transaction `id`. `committed` has the participant's prepare
-    /// number, and is `None` for an abort.
-    pub(crate) fn finish_command(id: TxnId, committed: Option<(Self, PrepareNumber)>) -> Command {
-        let decided = committed.map(|(it, vote)| CommitDecision { succeeded: it.succeeded, vote });
-        let time = committed.and_then(|(verdict, _)| verdict.time);
+/// Everything that the Finish steps of a committed transaction need.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CommitNotice {
+    pub(crate) verdict: Verdict,
+    pub(crate) votes: PrepareNumbers,
+    pub(crate) positions: TxnPositions,
+}
+
+impl CommitNotice {
+    /// Returns the Finish step of the transaction `id` for `shard`. It aborts the transaction there if
+    /// `notice` is `None`, or does not list the shard.
+    pub(crate) fn finish_command(id: TxnId, shard: ShardId, notice: Option<&Self>) -> Command {
+        let find =
+            |numbers: &[(ShardId, u64)]| numbers.iter().find(|it| it.0 == shard).map(|it| it.1);
+        let committed = notice.and_then(|notice| Some((notice, find(&notice.votes)?)));
+
+        let decided = committed.map(|(Self { verdict, positions, .. }, vote)| CommitDecision {
+            succeeded: verdict.succeeded,
+            vote,
+            positions: find(positions).map_or_default(|_| positions.clone()),
+        });
+        let time = committed.and_then(|(notice, _)| notice.verdict.time);
         Command {
             attribution: time.map(|time| Attribution::dated(None, time)),
             ..Change::txn_step(TxnStep::Finish { id, decided }).into()
         }
+    }
+}
+
+impl From<Decision> for CommitNotice {
+    fn from(decision: Decision) -> Self {
+        Self { verdict: decision.verdict(), votes: decision.votes, positions: decision.positions }
     }
 }
 
@@ -296,7 +320,14 @@ impl Decision {
     pub(super) const ABORTED: [u8; 1] = [ABORTED];
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut row = vec![COMMITTED];
+        let mut row = Vec::new();
+        if self.positions.is_empty() {
+            row.push(COMMITTED);
+        } else {
+            row.push(COMMITTED_WITH_POSITIONS);
+            put_votes(&mut row, &self.positions);
+        }
+
         row.extend_from_slice(&self.since.as_millis().to_le_bytes());
         row.extend_from_slice(&self.not_after.as_millis().to_le_bytes());
         put_votes(&mut row, &self.votes);
@@ -315,10 +346,12 @@ impl Decision {
 
     fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
-        if cursor.u8()? != COMMITTED {
-            return None;
-        }
         let decision = Self {
+            positions: match cursor.u8()? {
+                COMMITTED => TxnPositions::new(),
+                COMMITTED_WITH_POSITIONS => read_votes(&mut cursor)?,
+                _ => return None,
+            },
             since: Timestamp::from_millis(cursor.u64()?),
             not_after: Timestamp::from_millis(cursor.u64()?),
             votes: read_votes(&mut cursor)?,
@@ -633,8 +666,19 @@ mod tests {
             results: vec![OperationResult::Put(Version(4))],
         };
         let votes = vec![(ShardId(1), 300), (ShardId(2), 8)];
-        let decision = Decision { since: TIME, not_after: TIME, votes, outcome, time: None };
+        let decision = Decision {
+            since: TIME,
+            not_after: TIME,
+            votes,
+            outcome,
+            time: None,
+            positions: Vec::new(),
+        };
         check(decision.clone(), &decision.encode(), Decision::decode);
+
+        let positioned = Decision { positions: vec![(ShardId(1), 9)], ..decision.clone() };
+        assert_eq!(positioned.encode(), [&[2, 1, 1, 9], &decision.encode()[1..]].concat());
+        check(positioned.clone(), &positioned.encode(), Decision::decode);
 
         let dated = Decision { time: Some(TIME), ..decision.clone() };
         assert_eq!(

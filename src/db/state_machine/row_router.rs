@@ -10,7 +10,7 @@
 //!
 //! The record of a batch put covers the source's slice. A target within that slice receives the record,
 //! and any other target a [`Coverage`]. A record from before cluster version 8 may have the fingerprint
-//! of only one part. The router drops that fingerprint if the new layout divides the part.
+//! of only the source's sub-batch. The router drops that fingerprint if the new layout splits the sub-batch.
 
 use std::ops::RangeInclusive;
 

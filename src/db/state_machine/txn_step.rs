@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore_core::command::{
     Change, Command, Commit, CommitDecision, DetailedStep, EntryRules, Operation, OperationResult,
-    Outcome, Prepare, PrepareNumbers, QuotaFindings, QuotaViolation, TxnId, TxnOutcome, TxnStep,
+    Outcome, Prepare, QuotaFindings, QuotaViolation, TxnId, TxnOutcome, TxnPositions, TxnStep,
     TxnStepResult,
 };
 use kvstore_core::error::Result;
@@ -59,7 +59,7 @@ impl CommandBatch<'_> {
             TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
             TxnStep::Prepare(prepare) => return self.prepare_txn(command, prepare),
             TxnStep::Commit(commit) => return self.commit_txn(command, commit, findings),
-            TxnStep::Finish { id, decided } => self.finish_txn(command, *id, *decided)?,
+            TxnStep::Finish { id, decided } => self.finish_txn(command, *id, decided.as_ref())?,
             TxnStep::Settle { id, not_after } => return self.settle_txn(*id, *not_after),
             TxnStep::Forget { ids } => self.forget_txns(ids)?,
         };
@@ -183,7 +183,9 @@ impl CommandBatch<'_> {
 
         // Only the primary shard can determine the branch, and whether the request is a retry.
         let result = TxnStepResult::Prepared { vote, failed, lists };
-        Ok(DetailedStep { result, findings, time: self.command_time() }.into())
+        let time = self.command_time();
+        Ok(DetailedStep { findings, time, next_change: self.txn_position(), ..result.into() }
+            .into())
     }
 
     /// Computes an operation's result without applying it. Also returns the write intent to apply
@@ -227,7 +229,7 @@ impl CommandBatch<'_> {
         &mut self,
         command: &Command,
         id: TxnId,
-        decided: Option<CommitDecision>,
+        decided: Option<&CommitDecision>,
     ) -> Result<TxnStepResult> {
         let Some(mut held) = self.prepared_txn(id)? else { return Ok(TxnStepResult::Done) };
         debug_assert!(self.head.unfinished.held > 0, "each prepared transaction is counted");
@@ -235,7 +237,7 @@ impl CommandBatch<'_> {
 
         let mut written = BTreeSet::new();
         let is_named =
-            |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
+            |it: &&CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
         if let Some(decided) = decided.filter(is_named) {
             // A transaction has no time if it committed before the first clock epoch.
             let time = command.attribution.as_ref().map(|attribution| attribution.fields().time);
@@ -243,6 +245,7 @@ impl CommandBatch<'_> {
                 .filter(|_| !injected_bugs::is(Bug::DatedOnArrival))
                 .or_else(|| self.time_of_prepared(&held));
 
+            self.mark_change(id, &decided.positions);
             for write in std::mem::take(&mut held.writes[usize::from(!decided.succeeded)]) {
                 self.apply_intent(&write, &held, time)?;
                 self.cross_shard_keys.add(&write.key);
@@ -356,14 +359,20 @@ impl CommandBatch<'_> {
         if let Some(row) = self.row(&decision_key(commit.id))? {
             return Ok(match Decision::read(&row)? {
                 // A retry: the coordinator did not receive the first response.
-                Some(Decision { outcome, time, .. }) => {
+                Some(Decision { outcome, time, positions, .. }) => {
                     // The coordinator still has the documents that the participants read.
                     let is_lost = primary_branch(commit, outcome.succeeded())
                         .any(|it| matches!(it, Some(Operation::Get { .. })));
-                    self.repeat_commit(commit, outcome, is_lost)?
-                        .map_or(Outcome::ReadsLost, |outcome| {
-                            dated(TxnStepResult::Answered { committed: true, outcome }, time)
-                        })
+                    self.repeat_commit(commit, outcome, is_lost)?.map_or(
+                        Outcome::ReadsLost,
+                        |outcome| {
+                            detailed(
+                                TxnStepResult::Answered { committed: true, outcome },
+                                time,
+                                positions,
+                            )
+                        },
+                    )
                 }
                 None => answered(TxnStepResult::Over),
             });
@@ -418,28 +427,49 @@ impl CommandBatch<'_> {
 
         let committed = matches!(outcome, TxnOutcome::Done { .. });
         let time = if committed { self.command_time() } else { None };
-        if committed {
-            let operations = primary_branch(commit, outcome.succeeded()).flatten();
-            for operation in operations.filter(|it| !matches!(it, Operation::Get { .. })) {
-                self.cross_shard_keys.add(operation.key());
-            }
-
-            let votes = commit.votes.clone();
-            let outcome = outcome.clone().without_found();
-            let decision =
-                Decision { since: self.now, not_after: commit.not_after, votes, outcome, time };
-            debug_assert!(
-                decision.since <= decision.not_after || injected_bugs::is(Bug::LateCommit),
-                "a transaction commits only while its participants hold their locks"
-            );
-            self.put_row(decision_key(commit.id), decision.encode(), None);
-            self.head.unfinished.decided += 1;
-        }
+        let positions = if committed {
+            self.record_commit(commit, &outcome, time)
+        } else {
+            TxnPositions::new()
+        };
 
         if let Some(id) = &command.request_id {
             self.record_outcome(id, &command.change, Outcome::Txn(Box::new(outcome.clone())));
         }
-        Ok(dated(TxnStepResult::Answered { committed, outcome }, time))
+        Ok(detailed(TxnStepResult::Answered { committed, outcome }, time, positions))
+    }
+
+    /// Stores the decision of a transaction that has just committed. Returns its change log positions.
+    fn record_commit(
+        &mut self,
+        commit: &Commit,
+        outcome: &TxnOutcome,
+        time: Option<Timestamp>,
+    ) -> TxnPositions {
+        let operations = primary_branch(commit, outcome.succeeded()).flatten();
+        for operation in operations.filter(|it| !matches!(it, Operation::Get { .. })) {
+            self.cross_shard_keys.add(operation.key());
+        }
+
+        // Without this check, each failed condition would add empty rows to the participants' change logs.
+        let has_writes = matches!(outcome, TxnOutcome::Done { results, .. } if !results.iter().all(OperationResult::is_get));
+        let positions = if has_writes { &commit.rest.positions[..] } else { &[] };
+
+        let decision = Decision {
+            since: self.now,
+            not_after: commit.not_after,
+            votes: commit.votes.clone(),
+            outcome: outcome.clone().without_found(),
+            time,
+            positions: self.mark_commit(commit.id, positions),
+        };
+        debug_assert!(
+            decision.since <= decision.not_after || injected_bugs::is(Bug::LateCommit),
+            "a transaction commits only while its participants hold their locks"
+        );
+        self.put_row(decision_key(commit.id), decision.encode(), None);
+        self.head.unfinished.decided += 1;
+        decision.positions
     }
 
     /// Evaluates the conditions to choose a branch (`operations` or `otherwise`). Executes the
@@ -535,8 +565,8 @@ impl CommandBatch<'_> {
 
         let succeeded = decision.as_ref().map(Decision::succeeded);
         let time = decision.as_ref().and_then(|decision| decision.time);
-        let votes = decision.map_or_else(PrepareNumbers::new, |decision| decision.votes);
-        Ok(dated(TxnStepResult::Settled { succeeded, votes }, time))
+        let (votes, positions) = decision.map_or_default(|it| (it.votes, it.positions));
+        Ok(detailed(TxnStepResult::Settled { succeeded, votes }, time, positions))
     }
 
     fn forget_txns(&mut self, ids: &[TxnId]) -> Result<TxnStepResult> {
@@ -641,6 +671,6 @@ fn answered(answer: TxnStepResult) -> Outcome {
     Outcome::TxnStep(Box::new(answer))
 }
 
-fn dated(result: TxnStepResult, time: Option<Timestamp>) -> Outcome {
-    DetailedStep { time, ..result.into() }.into()
+fn detailed(result: TxnStepResult, time: Option<Timestamp>, positions: TxnPositions) -> Outcome {
+    DetailedStep { time, positions, ..result.into() }.into()
 }

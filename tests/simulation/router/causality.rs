@@ -3,7 +3,8 @@
 
 use kvstore_core::cluster::KeyGroups;
 use kvstore_core::command::{
-    Commit, CommitDecision, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
+    Commit, CommitDecision, DetailedStep, ParticipantResults, Prepare, Txn, TxnId, TxnStep,
+    TxnStepResult,
 };
 use kvstore_db::injected_bugs::{self, Bug};
 use kvstore_simulator::seeds::sized_test;
@@ -80,11 +81,11 @@ impl Fixture {
                 step(&router, self.shard, finish).await;
             }
             // The Prepare is rejected while an older transaction of the reader is waiting.
-            let Outcome::TxnStep(result) = prepared.expect("a leader") else {
+            let Ok(DetailedStep { result, .. }) = prepared.expect("a leader").try_into() else {
                 sleep(Duration::from_millis(1)).await;
                 continue;
             };
-            let TxnStepResult::Prepared { vote, .. } = *result else { panic!("{result:?}") };
+            let TxnStepResult::Prepared { vote, .. } = result else { panic!("{result:?}") };
 
             let commit = Commit {
                 id,
@@ -97,7 +98,7 @@ impl Fixture {
             };
             let result = step(&router, PRIMARY, TxnStep::Commit(commit)).await;
             assert!(matches!(result, TxnStepResult::Answered { committed: true, .. }));
-            let decided = Some(CommitDecision { succeeded: true, vote });
+            let decided = Some(CommitDecision { succeeded: true, vote, positions: Vec::new() });
             unfinished = Some(TxnStep::Finish { id, decided });
 
             self.nodes.store(node, entry(&copy)).await;

@@ -113,7 +113,7 @@ async fn snapshot_includes_committed_write_intents() {
     let answer = bench.step(0, TxnStep::Commit(commit)).await;
     assert!(matches!(answer, TxnStepResult::Answered { committed: true, .. }), "{answer:?}");
     let after = bench.snapshot().await;
-    let decided = Some(CommitDecision { succeeded: true, vote });
+    let decided = Some(CommitDecision { succeeded: true, vote, positions: Vec::new() });
     bench.step(1, TxnStep::Finish { id, decided }).await;
 
     let read = async |snapshot: &Snapshot, reverse| {

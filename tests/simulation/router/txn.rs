@@ -2,8 +2,9 @@
 
 use futures::future::join_all;
 use kvstore_core::command::{
-    Commit, Condition, FoundValue, Operation, OperationError, OperationResult, ParticipantResults,
-    Predicate, Prepare, QuotaCommand, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    Commit, Condition, DetailedStep, FoundValue, Operation, OperationError, OperationResult,
+    ParticipantResults, Predicate, Prepare, QuotaCommand, Txn, TxnId, TxnOutcome, TxnStep,
+    TxnStepResult,
 };
 use kvstore_db::state_machine::quotas::testing::catalog;
 
@@ -60,10 +61,8 @@ impl Bench {
     pub(super) async fn step(&self, shard: usize, step: TxnStep) -> TxnStepResult {
         let command = Command::from(Change::txn_step(step));
         let ticket = self.router.shards()[shard].propose_command(command).expect("there is room");
-        match wait(ticket, deadline()).await {
-            Ok(Outcome::TxnStep(answer)) => *answer,
-            other => panic!("{other:?}"),
-        }
+        let outcome = wait(ticket, deadline()).await.expect("the step is applied");
+        DetailedStep::try_from(outcome).expect("the step is accepted").result
     }
 }
 

@@ -7,8 +7,8 @@
 use futures::future::join_all;
 use kvstore_core::cluster::{HistoryCatalog, HistoryPolicy};
 use kvstore_core::command::{
-    Commit, CommitDecision, Condition, Operation, ParticipantResults, Predicate, Prepare,
-    PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
+    Commit, CommitDecision, Condition, DetailedStep, Operation, ParticipantResults, Predicate,
+    Prepare, PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use kvstore_db::budget::{Budget, ClientId};
 use kvstore_db::injected_bugs::{self, Bug};
@@ -91,7 +91,7 @@ impl Scenario {
     }
 
     async fn finish(&self, vote: PrepareNumber) {
-        let decided = Some(CommitDecision { succeeded: true, vote });
+        let decided = Some(CommitDecision { succeeded: true, vote, positions: Vec::new() });
         step(&self.router, self.other, TxnStep::Finish { id: ID, decided }).await;
     }
 
@@ -518,10 +518,8 @@ fn cancelled_snapshot_lifts_its_write_barrier() {
 pub(super) async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
     let command = Command::from(Change::txn_step(step));
     let ticket = router.shards()[shard.0 as usize].propose_command(command).expect("there is room");
-    match wait(ticket, within(PATIENCE)).await {
-        Ok(Outcome::TxnStep(answer)) => *answer,
-        other => panic!("{other:?}"),
-    }
+    let outcome = wait(ticket, within(PATIENCE)).await.expect("the step is applied");
+    DetailedStep::try_from(outcome).expect("the step is accepted").result
 }
 
 /// A node that does not lead the shard sends several writes to a locked key, and also writes to

@@ -4,7 +4,9 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint); `21` over quota, see `quota_violation.rs`; `22` a step's result and quota findings; `23` the same and a history time (varint); `24` purged keys: keys processed, count (varints); `25` history time (varint) |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint); `21` over quota, see `quota_violation.rs`; `22` a step's result and quota findings; `23` the same and a history time (varint); `24` purged keys: keys processed, count (varints); `25` history time (varint); `26` the next change log row or 0 (varint) and change log positions, followed by an outcome `22` or `23` |
+
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use kvstore_storage::util::coding::{Cursor, put_varint};
@@ -15,6 +17,7 @@ use crate::command::etcd::EtcdOutcome;
 use crate::command::fields::read_many;
 use crate::command::{
     DetailedStep, LeaseOutcome, Outcome, QuotaFindings, QuotaViolation, TxnOutcome, TxnStepResult,
+    put_votes, read_votes,
 };
 use crate::types::Version;
 
@@ -43,6 +46,7 @@ const OUTCOME_STEP_WITH_FINDINGS: u8 = 22;
 const OUTCOME_STEP_WITH_TIME: u8 = 23;
 const OUTCOME_PURGED_KEYS: u8 = 24;
 const OUTCOME_HISTORY_TIME: u8 = 25;
+const OUTCOME_STEP_WITH_POSITIONS: u8 = 26;
 
 /// Encodes outcomes, in the order of their commands.
 pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
@@ -128,7 +132,14 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
     buffer.into()
 }
 
-fn put_detailed_step(buffer: &mut Vec<u8>, DetailedStep { result, findings, time }: &DetailedStep) {
+fn put_detailed_step(buffer: &mut Vec<u8>, step: &DetailedStep) {
+    let DetailedStep { result, findings, time, next_change, positions } = step;
+    if step.has_positions() {
+        buffer.push(OUTCOME_STEP_WITH_POSITIONS);
+        put_varint(buffer, next_change.map_or(0, NonZeroU64::get));
+        put_votes(buffer, positions);
+    }
+
     buffer.push(if time.is_some() { OUTCOME_STEP_WITH_TIME } else { OUTCOME_STEP_WITH_FINDINGS });
     result.put(buffer);
     findings.put(buffer);
@@ -187,11 +198,13 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_RECONCILED => Outcome::Reconciled { done: u32::try_from(cursor.varint()?).ok()? },
         OUTCOME_OVER_QUOTA => Outcome::OverQuota(Box::new(QuotaViolation::read(cursor)?)),
         tag @ (OUTCOME_STEP_WITH_FINDINGS | OUTCOME_STEP_WITH_TIME) => {
-            let result = TxnStepResult::read(cursor)?;
-            let findings = QuotaFindings::read(cursor)?;
-            let time = if tag == OUTCOME_STEP_WITH_TIME { Some(cursor.varint()?) } else { None };
-            let time = time.map(Timestamp::from_millis);
-            Outcome::DetailedStep(Box::new(DetailedStep { result, findings, time }))
+            Outcome::DetailedStep(Box::new(detailed_step(tag, cursor)?))
+        }
+        OUTCOME_STEP_WITH_POSITIONS => {
+            let next_change = NonZeroU64::new(cursor.varint()?);
+            let positions = read_votes(cursor)?;
+            let step = detailed_step(cursor.u8()?, cursor)?;
+            Outcome::DetailedStep(Box::new(DetailedStep { next_change, positions, ..step }))
         }
         OUTCOME_PURGED_KEYS => Outcome::PurgedKeys {
             done: u32::try_from(cursor.varint()?).ok()?,
@@ -201,4 +214,15 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_PURGED => Outcome::Purged { count: u32::try_from(cursor.varint()?).ok()? },
         _ => return None,
     })
+}
+
+fn detailed_step(tag: u8, cursor: &mut Cursor<'_>) -> Option<DetailedStep> {
+    let result = TxnStepResult::read(cursor)?;
+    let findings = QuotaFindings::read(cursor)?;
+    let time = match tag {
+        OUTCOME_STEP_WITH_FINDINGS => None,
+        OUTCOME_STEP_WITH_TIME => Some(Timestamp::from_millis(cursor.varint()?)),
+        _ => return None,
+    };
+    Some(DetailedStep { findings, time, ..result.into() })
 }

@@ -122,8 +122,11 @@ proptest! {
     #[test]
     fn transaction_outcomes_round_trip(
         outcome in txn_outcomes(), answer in answers(), findings in findings(), time: Option<u64>,
+        next_change: Option<std::num::NonZeroU64>, position: Option<u64>,
     ) {
-        let prepared = DetailedStep { result: answer.clone(), findings, time: time.map(Timestamp::from_millis) };
+        let time = time.map(Timestamp::from_millis);
+        let positions = position.map(|it| (crate::types::ShardId(3), it)).into_iter().collect();
+        let prepared = DetailedStep { result: answer.clone(), findings, time, next_change, positions };
         let outcomes = [
             Outcome::Txn(Box::new(outcome)),
             Outcome::TxnStep(Box::new(answer)),

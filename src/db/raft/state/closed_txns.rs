@@ -11,7 +11,7 @@ use kvstore_storage::util::time::Timestamp;
 
 use super::{CatchUpReport, is_engine_of};
 use crate::raft::types::GroupId;
-use crate::state_machine::locks::{Verdict, decision_of, prepared_before};
+use crate::state_machine::locks::{CommitNotice, decision_of, prepared_before};
 use crate::state_machine::{ShardHeader, apply_entry};
 
 /// Applies the write intents in `engines[participant]` whose commit decision is in another engine.
@@ -32,9 +32,9 @@ pub fn finish_committed(
         };
 
         let engine = &mut engines[participant];
-        let own = decision.votes.iter().find(|(it, _)| is_engine_of(GroupId(it.0), engine.name()));
-        let finish =
-            [Verdict::finish_command(id, own.map(|&(_, vote)| (decision.verdict(), vote)))];
+        let notice = CommitNotice::from(decision);
+        let own = notice.votes.iter().find(|(it, _)| is_engine_of(GroupId(it.0), engine.name()));
+        let finish = own.map(|(shard, _)| CommitNotice::finish_command(id, *shard, Some(&notice)));
 
         let head = ShardHeader::read(engine)?;
         let effect =

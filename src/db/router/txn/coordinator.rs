@@ -36,8 +36,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use kvstore_core::cluster::Capability;
 use kvstore_core::command::{
-    Attribution, Change, Command, Commit, DetailedStep, Operation, Outcome, Prepare, PrepareNumber,
-    PrepareNumbers, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    Attribution, Change, Command, Commit, DetailedStep, Operation, Outcome, ParticipantResults,
+    Prepare, PrepareNumbers, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use kvstore_core::error::{Error, Kind, Reason, Result};
 use kvstore_core::types::{RequestId, ShardId};
@@ -52,12 +52,13 @@ use super::super::shard_map::ShardMap;
 use super::super::{Router, rejection_error, wait};
 use super::Transactions;
 use super::sub_txns::{
-    PreparedSubTxn, SubTxn, participant_findings, participant_results, split_by_shard, with_found,
+    PreparedSubTxn, SubTxn, change_positions, participant_findings, participant_results,
+    split_by_shard, with_found,
 };
 use crate::injected_bugs::{self, Bug};
 use crate::raft::types::{random_id, spawn};
 use crate::state_machine::Fingerprint;
-use crate::state_machine::locks::{AGE_RANDOM_BITS, Verdict};
+use crate::state_machine::locks::{AGE_RANDOM_BITS, CommitNotice, Verdict};
 
 /// Time within which the primary shard must commit an attempt.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);
@@ -272,7 +273,10 @@ impl Coordinator {
             not_after: this.not_after,
             fingerprint: self.request.fingerprint.bytes(),
             votes: votes.clone(),
-            rest: participant_results(&self.request.txn, &part, &others, is_recorded),
+            rest: ParticipantResults {
+                positions: change_positions(this.home, &others),
+                ..participant_results(&self.request.txn, &part, &others, is_recorded)
+            },
             part: part.txn,
         };
         let findings = participant_findings(&others).map(Box::new);
@@ -292,10 +296,11 @@ impl Coordinator {
             self.abort(this.id, &shards);
         }
         let CommitResponse { answer, was_resent } = response?;
-        let DetailedStep { result: answer, time, .. } = answer?;
+        let DetailedStep { result: answer, time, positions, .. } = answer?;
 
         if let TxnStepResult::Answered { committed: true, outcome } = answer {
-            self.broadcast_commit(this, Verdict { succeeded: outcome.succeeded(), time }, votes);
+            let verdict = Verdict { succeeded: outcome.succeeded(), time };
+            self.broadcast_commit(this, CommitNotice { verdict, votes, positions });
             let is_reread = was_resent && primary_reads[usize::from(!outcome.succeeded())];
             return unless_reread(with_found(outcome, others), is_reread).map(Some);
         }
@@ -343,7 +348,8 @@ impl Coordinator {
                 .take_txn_step(shard, TxnStep::Prepare(prepare), until)
                 .await?;
 
-            let Ok(DetailedStep { result, findings, time }) = outcome.try_into() else {
+            let Ok(DetailedStep { result, findings, time, next_change, .. }) = outcome.try_into()
+            else {
                 return Ok(None);
             };
             let TxnStepResult::Prepared { vote, failed, lists } = result else { return Ok(None) };
@@ -355,6 +361,7 @@ impl Coordinator {
                 lists,
                 findings,
                 time,
+                next_change,
             }))
         });
 
@@ -455,7 +462,7 @@ impl Coordinator {
             .resolve_on_primary(this.home, this.id, this.not_after, self.deadline)
             .await
         {
-            Ok(Some((verdict, votes))) => self.broadcast_commit(this, verdict, votes),
+            Ok(Some(notice)) => self.broadcast_commit(this, notice),
             Ok(None) => drop(self.abort(this.id, participants)),
             // The participants query the primary shard themselves.
             Err(_) => {}
@@ -463,14 +470,11 @@ impl Coordinator {
     }
 
     /// Sends the commit decision to the participants in the background.
-    fn broadcast_commit(&self, this: Attempt, verdict: Verdict, votes: PrepareNumbers) {
+    fn broadcast_commit(&self, this: Attempt, notice: CommitNotice) {
         let router = self.router.clone();
         spawn(async move {
             let deadline = Instant::now() + FINISH_WITHIN;
-            let told = votes.into_iter().map(|(shard, vote)| {
-                router.transactions().finish(shard, this.id, Some((verdict, vote)), deadline)
-            });
-            if join_all(told).await.iter().all(Result::is_ok) {
+            if router.transactions().finish_all(this.id, &notice, deadline).await.is_ok() {
                 router.transactions().state.record_finished(this.home, this.id);
             }
         });
@@ -480,7 +484,7 @@ impl Coordinator {
     /// so it is ordered before later commands.
     fn abort(&self, id: TxnId, shards: &[ShardId]) -> JoinHandle<()> {
         let finish = |shard: &ShardId| {
-            let command = Verdict::finish_command(id, None);
+            let command = CommitNotice::finish_command(id, *shard, None);
             self.router.shard_of_id(*shard).and_then(|shard| shard.propose_command(command)).ok()
         };
         // A participant that misses the abort queries the primary shard later.
@@ -490,8 +494,19 @@ impl Coordinator {
 }
 
 impl Transactions<'_> {
-    /// Sends a transaction's verdict and the participant's prepare number to that participant. `None`
-    /// means abort.
+    /// Sends a commit to all of its participants.
+    pub(super) async fn finish_all(
+        self,
+        id: TxnId,
+        notice: &CommitNotice,
+        deadline: Instant,
+    ) -> Result<()> {
+        let steps =
+            notice.votes.iter().map(|(shard, _)| self.finish(*shard, id, Some(notice), deadline));
+        join_all(steps).await.into_iter().collect()
+    }
+
+    /// Sends the decision about a transaction to a participant. `None` means abort.
     ///
     /// # Errors
     ///
@@ -500,17 +515,16 @@ impl Transactions<'_> {
         self,
         shard: ShardId,
         id: TxnId,
-        committed: Option<(Verdict, PrepareNumber)>,
+        notice: Option<&CommitNotice>,
         deadline: Instant,
     ) -> Result<()> {
-        let command = Verdict::finish_command(id, committed);
+        let command = CommitNotice::finish_command(id, shard, notice);
         let ticket =
             self.router.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
         wait(ticket, deadline).await.map(drop)
     }
 
-    /// Resolves a transaction on its primary shard. If it committed, returns the verdict and
-    /// the sequence number of each participant's Prepare. Returns `None` if the transaction did not
+    /// Resolves a transaction on its primary shard. Returns `None` if the transaction did not
     /// commit, in which case it never will.
     ///
     /// # Errors
@@ -522,11 +536,17 @@ impl Transactions<'_> {
         id: TxnId,
         not_after: Timestamp,
         deadline: Instant,
-    ) -> Result<Option<(Verdict, PrepareNumbers)>> {
+    ) -> Result<Option<CommitNotice>> {
         let outcome = self.take_txn_step(home, TxnStep::Settle { id, not_after }, deadline).await?;
         match DetailedStep::try_from(outcome).map_err(|other| rejection_error(other, None))? {
-            DetailedStep { result: TxnStepResult::Settled { succeeded, votes }, time, .. } => {
-                Ok(succeeded.map(|succeeded| (Verdict { succeeded, time }, votes)))
+            DetailedStep {
+                result: TxnStepResult::Settled { succeeded, votes },
+                time,
+                positions,
+                ..
+            } => {
+                let verdict = succeeded.map(|succeeded| Verdict { succeeded, time });
+                Ok(verdict.map(|verdict| CommitNotice { verdict, votes, positions }))
             }
             other => Err(rejection_error(other.into(), None)),
         }

@@ -31,7 +31,6 @@ use super::super::typed_read::Read;
 use super::Transactions;
 use crate::injected_bugs::{self, Bug};
 use crate::shard::{Freshness, ReadHandle};
-use crate::state_machine::locks::Verdict;
 
 /// Initial backoff before rereading a shard that has yet to apply a decision. It doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
@@ -167,11 +166,11 @@ impl Transactions<'_> {
             return Err(Error::new(Reason::NoLeader, message));
         }
 
-        committed.retain(|(lock, _)| retries.previous.contains(lock));
-        for (lock, verdict) in committed {
+        committed.retain(|lock| retries.previous.contains(lock));
+        for lock in committed {
             // Ignore errors, because the coordinator may also deliver the decision. The next read
             // shows whether it was applied.
-            let _ = self.finish(lock.shard, lock.id, Some((verdict, lock.vote)), deadline).await;
+            let _ = self.unlock(lock.shard, lock.id, (lock.home, lock.not_after), deadline).await;
         }
 
         retries.previous = locks;
@@ -191,7 +190,7 @@ impl Transactions<'_> {
         met: &BTreeSet<EncounteredLock>,
         late: &mut BTreeSet<EncounteredLock>,
         deadline: Instant,
-    ) -> Result<Option<Vec<(EncounteredLock, Verdict)>>> {
+    ) -> Result<Option<Vec<EncounteredLock>>> {
         let mut homes = BTreeMap::<ShardId, Vec<EncounteredLock>>::new();
         for lock in met {
             homes.entry(lock.home).or_default().push(*lock);
@@ -210,11 +209,11 @@ impl Transactions<'_> {
                 for lock in &locks {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
                     match found {
-                        Some((_, verdict, votes)) => {
+                        Some((_, _, votes)) => {
                             // The commit decision applies to this lock only if it lists the
                             // sequence number of the Prepare that took the lock.
                             if votes.contains(&(lock.shard, lock.vote)) {
-                                committed.push((*lock, *verdict));
+                                committed.push(*lock);
                                 is_right = false;
                             }
                         }

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kvstore_core::command::{PrepareNumbers, TxnId, TxnStep};
+use kvstore_core::command::{TxnId, TxnStep};
 use kvstore_core::error::Result;
 use kvstore_core::types::ShardId;
+use kvstore_storage::util::time::Timestamp;
 use tokio::time::Instant;
 
 use super::Transactions;
 use crate::injected_bugs::{self, Bug};
 use crate::shard::Shard;
-use crate::state_machine::locks::{Decision, PreparedTxn};
+use crate::state_machine::locks::Decision;
 
 /// Maximum lifetime of a coordinator, regardless of the client's deadline. A coordinator that ran
 /// longer could resend Commit after the commit record was deleted, and apply the transaction twice.
@@ -65,8 +66,9 @@ impl Transactions<'_> {
             }
         };
 
-        let unlocked =
-            held.into_iter().map(|(id, held)| self.unlock(shard.id(), id, held, deadline));
+        let unlocked = held
+            .into_iter()
+            .map(|(id, held)| self.unlock(shard.id(), id, (held.home, held.not_after), deadline));
         let followed = decided
             .into_iter()
             .map(|(id, decision)| self.finish_and_forget(shard.id(), id, decision, deadline));
@@ -92,23 +94,21 @@ impl Transactions<'_> {
         Ok(found)
     }
 
-    /// Resolves a transaction that holds locks on `shard`, and applies the decision there.
-    async fn unlock(
+    /// Resolves a transaction that holds locks on `shard`, and applies the decision there. `home` is its
+    /// primary shard, and `not_after` its commit deadline.
+    pub(super) async fn unlock(
         self,
         shard: ShardId,
         id: TxnId,
-        held: PreparedTxn,
+        (home, not_after): (ShardId, Timestamp),
         deadline: Instant,
     ) -> Result<()> {
-        let decided = if injected_bugs::is(Bug::ExpiredLocks) {
+        let notice = if injected_bugs::is(Bug::ExpiredLocks) {
             None
         } else {
-            self.resolve_on_primary(held.home, id, held.not_after, deadline).await?
+            self.resolve_on_primary(home, id, not_after, deadline).await?
         };
-        let decided = decided.and_then(|(verdict, votes)| {
-            votes.contains(&(shard, held.vote)).then_some((verdict, held.vote))
-        });
-        self.finish(shard, id, decided, deadline).await
+        self.finish(shard, id, notice.as_ref(), deadline).await
     }
 
     /// Sends a commit decision to all participants, and then deletes the decision from the primary
@@ -120,15 +120,10 @@ impl Transactions<'_> {
         decision: Decision,
         deadline: Instant,
     ) -> Result<()> {
-        let verdict = decision.verdict();
-        let votes: PrepareNumbers = decision.votes;
-        let told = votes
-            .into_iter()
-            .map(|(shard, vote)| self.finish(shard, id, Some((verdict, vote)), deadline));
         if injected_bugs::is(Bug::EarlyForget) {
             self.forget(home, vec![id], deadline).await?;
         }
-        join_all(told).await.into_iter().collect::<Result<()>>()?;
+        self.finish_all(id, &decision.into(), deadline).await?;
         self.forget(home, vec![id], deadline).await
     }
 

@@ -1,10 +1,12 @@
 //! Splits a transaction into per-shard sub-transactions and merges their results. Does no I/O.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use kvstore_core::command::{
-    OperationError, OperationResult, OperationViolation, ParticipantResults, PrepareNumber,
-    PreparedResult, QuotaFindings, Txn, TxnOutcome,
+    Operation, OperationError, OperationResult, OperationViolation, PRIMARY_POSITION,
+    ParticipantResults, PrepareNumber, PreparedResult, QuotaFindings, Txn, TxnOutcome,
+    TxnPositions,
 };
 use kvstore_core::types::{Key, ShardId};
 use kvstore_storage::util::time::Timestamp;
@@ -37,6 +39,8 @@ pub(super) struct PreparedSubTxn {
     pub(super) findings: QuotaFindings,
     /// The earliest history time that the transaction may get.
     pub(super) time: Option<Timestamp>,
+    /// The participant's change log position, if it can mark transactions.
+    pub(super) next_change: Option<NonZeroU64>,
 }
 
 /// Splits `txn` into one sub-transaction per shard.
@@ -84,6 +88,7 @@ pub(super) fn participant_results(
         room: [txn.found_bytes_max; 2],
         lists: [vec![None; txn.operations.len()], vec![None; txn.otherwise.len()]],
         has_reads,
+        positions: TxnPositions::new(),
     };
 
     for PreparedSubTxn { part, failed, lists, .. } in others {
@@ -128,6 +133,22 @@ pub(super) fn participant_results(
     rest
 }
 
+/// Returns the change log positions for a Commit to `primary`. The list has all participants that may
+/// write, or else is empty, because a watcher relies on it to find every part of the transaction.
+pub(super) fn change_positions(primary: ShardId, others: &[PreparedSubTxn]) -> TxnPositions {
+    let may_write = |other: &&PreparedSubTxn| {
+        let Txn { operations, otherwise, .. } = &other.part.txn;
+        operations.iter().chain(otherwise).any(|it| !matches!(it, Operation::Get { .. }))
+    };
+    let writers = others.iter().filter(may_write).map(|it| Some((it.shard, it.next_change?.get())));
+
+    let mut positions = writers.collect::<Option<TxnPositions>>().unwrap_or_default();
+    if !positions.is_empty() {
+        positions.push((primary, PRIMARY_POSITION));
+    }
+    positions
+}
+
 /// Merges the participants' quota findings. Returns `None` if they have none.
 pub(super) fn participant_findings(others: &[PreparedSubTxn]) -> Option<QuotaFindings> {
     let mut merged = QuotaFindings::default();
@@ -165,9 +186,7 @@ pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<PreparedSubTxn>) -
 
 #[cfg(test)]
 mod tests {
-    use kvstore_core::command::{
-        Condition, FoundValue, Operation, Predicate, QuotaLimit, QuotaViolation,
-    };
+    use kvstore_core::command::{Condition, FoundValue, Predicate, QuotaLimit, QuotaViolation};
     use kvstore_core::types::{Value, Version};
 
     use super::*;
@@ -208,6 +227,7 @@ mod tests {
             lists: [Vec::new(), Vec::new()],
             findings,
             time: None,
+            next_change: None,
         };
         let others = [
             prepared(vec![0], QuotaFindings::default()),
@@ -218,6 +238,33 @@ mod tests {
 
         assert_eq!(participant_findings(&others[..1]), None);
         assert_eq!(participant_findings(&others), Some(rejected(2, "b/")));
+    }
+
+    #[test]
+    fn positions_list_all_writers_or_none() {
+        let prepared = |shard, operation, next_change| PreparedSubTxn {
+            shard: ShardId(shard),
+            part: SubTxn {
+                txn: Txn { otherwise: vec![operation], ..Txn::default() },
+                ..SubTxn::default()
+            },
+            vote: 5,
+            failed: Vec::new(),
+            lists: [Vec::new(), Vec::new()],
+            findings: QuotaFindings::default(),
+            time: None,
+            next_change: NonZeroU64::new(next_change),
+        };
+        let others = [
+            prepared(1, Operation::Get { key: key(1, "a") }, 0),
+            prepared(2, Operation::Delete { key: key(1, "b") }, 7),
+            prepared(3, Operation::Delete { key: key(1, "c") }, 0),
+        ];
+
+        let positions = |count: usize| change_positions(ShardId(0), &others[..count]);
+        assert_eq!(positions(1), []);
+        assert_eq!(positions(2), [(ShardId(2), 7), (ShardId(0), PRIMARY_POSITION)]);
+        assert_eq!(positions(3), []);
     }
 
     #[test]
@@ -242,7 +289,16 @@ mod tests {
         let prepared = |lists| {
             let (shard, part, failed) = (ShardId(1), part.clone(), vec![1]);
             let findings = QuotaFindings::default();
-            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists, findings, time: None }]
+            vec![PreparedSubTxn {
+                shard,
+                part,
+                vote: 5,
+                failed,
+                lists,
+                findings,
+                time: None,
+                next_change: None,
+            }]
         };
         let lists = [vec![Ok(OperationResult::Delete(true))], vec![Ok(found(10)), Ok(found(20))]];
         let others = prepared(lists.clone());

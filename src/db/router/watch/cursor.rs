@@ -1,18 +1,15 @@
-//! A watcher's position in each shard's change log, and the catch-up reads behind a feed.
+//! A watcher's position in each shard's change log.
 
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use kvstore_core::error::Result;
 use kvstore_core::types::ShardId;
 
-use super::READ_WITHIN;
-use super::feed::{ChangeList, Feed};
+use super::feed::{Change, Feed};
+use super::merge::TxnSearch;
 use super::position::Position;
-use crate::budget::Account;
-use crate::router::remote::ShardChanges;
 use crate::router::shard_map::ShardMap;
-use crate::router::{Freshness, Router};
-use crate::state_machine::Changes;
 
 /// A watcher's position in one shard's change log.
 pub(super) struct Cursor {
@@ -25,7 +22,18 @@ pub(super) struct Cursor {
     /// The position for resume tokens. It can be before `next`, but no change between the two
     /// matches the filter.
     pub(super) resume_at: Position,
+    pub(super) ahead: DeliveredAhead,
+    /// The search for the other parts of the change `next`, while that change waits for them.
+    pub(super) search: Option<Box<TxnSearch>>,
     pub(super) feed: Arc<Feed>,
+}
+
+/// The changes after a cursor that were delivered early, with the rest of their transactions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct DeliveredAhead {
+    pub(super) numbers: BTreeSet<u64>,
+    /// The checksum of the last of these changes, which covers the earlier changes too.
+    pub(super) checksum: Option<NonZeroU32>,
 }
 
 /// A point that a watcher has yet to reach, in the layout of its cursors or in a later layout.
@@ -50,9 +58,39 @@ impl Milestone {
     }
 }
 
+impl DeliveredAhead {
+    pub(super) fn insert(&mut self, number: u64, change: &Change) {
+        let is_new = self.numbers.insert(number);
+        debug_assert!(is_new, "a change is delivered once");
+        if self.numbers.last() == Some(&number) {
+            self.checksum = Some(change.checksum);
+        }
+    }
+
+    /// Returns the position after the last change.
+    pub(super) fn end(&self) -> Option<Position> {
+        Some(Position { next: self.numbers.last()?.saturating_add(1), checksum: self.checksum })
+    }
+}
+
 impl Cursor {
-    pub(super) const fn new(shard: ShardId, position: Position, feed: Arc<Feed>) -> Self {
-        Self { shard, next: position.next, is_unread: true, resume_at: position, feed }
+    pub(super) fn new(shard: ShardId, position: Position, feed: Arc<Feed>) -> Self {
+        Self {
+            shard,
+            next: position.next,
+            is_unread: true,
+            resume_at: position,
+            ahead: DeliveredAhead::default(),
+            search: None,
+            feed,
+        }
+    }
+
+    /// Moves past `change`, which is the change `next`.
+    pub(super) fn advance(&mut self, change: &Change) {
+        self.next += 1;
+        self.resume_at = Position { next: self.next, checksum: Some(change.checksum) };
+        self.search = None;
     }
 
     /// Advances `resume_at` past the skipped changes if the feed has the checksum, and returns it.
@@ -64,61 +102,4 @@ impl Cursor {
         }
         self.resume_at
     }
-
-    /// Returns the next changes, at least one if any exist, or `None` if they are not retained.
-    pub(super) async fn read(
-        &self,
-        router: &Router,
-        account: Option<&Arc<Account>>,
-        slices: ShardMap,
-        bytes_max: usize,
-    ) -> Result<Option<ChangeList>> {
-        if self.next == 0 {
-            return Ok(None);
-        }
-        if let Some(changes) = self.feed.read(self.next, bytes_max) {
-            if changes.is_empty() {
-                self.feed.check()?;
-            }
-            return Ok(Some(changes));
-        }
-
-        let shard = self.shard;
-        let next = self.next;
-        let read = Box::pin(router.watches().with_read_permit(account, move |router| async move {
-            if let Some(changes) = router.watches().hub.large_changes.get(shard, next) {
-                return Ok(Some(changes));
-            }
-
-            let mut changes = read_behind_feed(&router, slices, shard, next).await;
-            if router.raced_with_switch(slices, &changes) {
-                changes = router.watches().retired_changes(shard, next).await;
-            }
-
-            // An empty list would mark the cursor as caught up, and it would skip to the feed's position.
-            let changes = changes?.filter(|changes| !changes.rows.is_empty());
-            Ok(changes.map(|changes| router.watches().hub.large_changes.decode(shard, &changes)))
-        }));
-        read.await
-    }
-}
-
-/// Reads the changes from `next` from a replica. Fails immediately if `slices` is outdated.
-async fn read_behind_feed(
-    router: &Router,
-    slices: ShardMap,
-    shard: ShardId,
-    next: u64,
-) -> Result<Option<Changes>> {
-    let read = |freshness| router.watches().changes_of(slices, shard, next, freshness, READ_WITHIN);
-    let stale = read(Freshness::Stale).await?;
-
-    // The feed is past this change, so a replica that has not reached it is lagging.
-    let is_lagging = match &stale.changes {
-        Some(changes) => changes.rows.is_empty(),
-        None => stale.next <= next,
-    };
-    let ShardChanges { changes, .. } =
-        if is_lagging { read(Freshness::Linearizable).await? } else { stale };
-    Ok(changes)
 }

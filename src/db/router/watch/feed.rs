@@ -30,6 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::index::Index;
 use super::large_changes::LargeChanges;
+use super::log_reader::Lookup;
 use super::position::{Lookups, Position, checksum};
 use super::{READ_WITHIN, Watches};
 use crate::budget::Account;
@@ -39,7 +40,9 @@ use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::state_machine::etcd::{EtcdEvent, decode_revision};
-use crate::state_machine::{Changes, Event, decode_events, is_resync_marker};
+use crate::state_machine::{
+    Changes, Event, TxnMarker, decode_events, decode_marker, is_resync_marker,
+};
 
 /// Total size of a node's buffers of recent changes, before scaling to the node's memory. It is
 /// divided evenly among all shards.
@@ -116,6 +119,8 @@ pub(super) struct Change {
     pub(super) events: Vec<Event>,
     /// True if watchers must reset, that is, scan the current state again.
     pub(super) is_reset: bool,
+    /// The cross-shard transaction of which this change is a part.
+    pub(super) txn: Option<TxnMarker>,
     pub(super) bytes: usize,
     pub(super) checksum: NonZeroU32,
     pub(super) etcd: EtcdEvents,
@@ -129,7 +134,7 @@ pub(super) struct EtcdEvents {
     decoded: OnceLock<Option<Vec<EtcdEvent>>>,
 }
 
-/// A list of changes. A watcher that keeps up usually reads a single change, without allocating.
+/// A list of changes. A watcher that keeps up usually has a single change, without allocating.
 pub(super) type ChangeList = SmallVec<Arc<Change>, 2>;
 
 impl EtcdEvents {
@@ -252,7 +257,7 @@ async fn finish(router: &Router, shard: ShardId, end: u64, feed: &Weak<Feed>) {
     }
 
     while let Some(next) = feed.upgrade().map(|feed| feed.next()).filter(|next| *next < end) {
-        let read = router.watches().retired_changes(shard, next).await;
+        let read = router.watches().retired_changes(shard, next, READ_BYTES).await;
         let Some(feed) = feed.upgrade() else { return };
         *feed.failure.lock() = read.as_ref().err().cloned();
 
@@ -270,7 +275,7 @@ async fn finish(router: &Router, shard: ShardId, end: u64, feed: &Weak<Feed>) {
                 sleep(PAUSE).await;
             }
         }
-        feed.told.store(feed.next(), Ordering::Release);
+        feed.publish();
     }
 
     // A dropped feed may have a successor, whose watchers have not seen all changes.
@@ -282,8 +287,10 @@ async fn finish(router: &Router, shard: ShardId, end: u64, feed: &Weak<Feed>) {
 /// Tails a shard's change log until the feed is dropped.
 async fn tail(router: &Router, slices: ShardMap, shard: ShardId, feed: &Weak<Feed>) {
     while let Some(next) = feed.upgrade().map(|feed| feed.next()) {
-        let told =
-            router.watches().changes_of(slices, shard, next, Freshness::Stale, FOLLOW_WITHIN).await;
+        let told = router
+            .watches()
+            .changes_of(slices, shard, (next, READ_BYTES), Freshness::Stale, FOLLOW_WITHIN)
+            .await;
         let Some(feed) = feed.upgrade() else { return };
         let index = &router.watches().hub.index;
         let is_cut_off =
@@ -314,8 +321,7 @@ async fn tail(router: &Router, slices: ShardMap, shard: ShardId, feed: &Weak<Fee
             }
         }
 
-        feed.told.store(feed.next(), Ordering::Release);
-        feed.advanced.notify_waiters();
+        feed.publish();
     }
 }
 
@@ -335,6 +341,12 @@ impl Feed {
     /// The sequence number before which watchers have been notified of all matching changes.
     pub(super) fn notified_up_to(&self) -> u64 {
         self.told.load(Ordering::Acquire)
+    }
+
+    /// Records that watchers have been notified of all buffered changes.
+    fn publish(&self) {
+        self.told.store(self.next(), Ordering::Release);
+        self.advanced.notify_waiters();
     }
 
     /// Waits until [`Self::notified_up_to`] differs from `seen`.
@@ -368,6 +380,13 @@ impl Feed {
             offset => recent.changes.get(offset - 1)?.checksum,
         };
         Some(Position { next, checksum: Some(checksum) })
+    }
+
+    /// Returns the change `number`, or `None` if it is older than the buffer.
+    pub(super) fn get(&self, number: u64) -> Option<Lookup> {
+        let recent = self.recent.read();
+        let position = usize::try_from(number.checked_sub(recent.first)?).unwrap_or(usize::MAX);
+        Some(recent.changes.get(position).cloned().map_or(Lookup::Pending, Lookup::Found))
     }
 
     /// Returns the changes starting at `from`. Returns `None` if that change is older than the
@@ -444,7 +463,8 @@ impl Change {
         let events = events.unwrap_or_default();
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let etcd = EtcdEvents { row: row.clone(), decoded: OnceLock::new() };
-        Self { id, events, is_reset, bytes: row.len(), checksum: checksum(row), etcd }
+        let txn = decode_marker(row);
+        Self { id, events, is_reset, txn, bytes: row.len(), checksum: checksum(row), etcd }
     }
 }
 
@@ -477,16 +497,16 @@ impl Watches<'_> {
         AbortOnDropHandle::new(task).await.unwrap_or_else(stopping).map(|(result, _)| result)
     }
 
-    /// Returns a shard's changes starting at `from`, waiting for one if there is none yet.
+    /// Returns about `bytes` of a shard's changes starting at `from`, waiting for one if there is none yet.
     pub(super) async fn changes_of(
         self,
         slices: ShardMap,
         shard: ShardId,
-        from: u64,
+        (from, bytes): (u64, usize),
         freshness: Freshness,
         within: Duration,
     ) -> Result<ShardChanges> {
-        let request = Read::changes(Some(from), READ_BYTES);
+        let request = Read::changes(Some(from), bytes);
         let shards = (slices, [shard].into());
         let deadline = Instant::now() + within;
         let told = self.router.gather(&request, shards, freshness, deadline).await;

@@ -8,6 +8,7 @@ use kvstore_core::types::{Key, ShardId, beyond_prefix};
 use kvstore_storage::engine::KeyRange;
 use xxhash_rust::xxh64::Xxh64;
 
+use super::feed::Change;
 use crate::router::shard_map::ShardMap;
 
 /// A key range with an exclusive end. An end of `None` is unbounded.
@@ -91,6 +92,11 @@ impl Filter {
         let after = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
         let before = after.checked_sub(1).and_then(|last| self.ranges.get(last));
         before.is_some_and(|(_, end)| end.as_deref().is_none_or(|end| key < end))
+    }
+
+    /// True if the filter matches any event of `change`.
+    pub(super) fn matches(&self, change: &Change) -> bool {
+        change.events.iter().any(|event| self.contains(&event.key))
     }
 
     /// A hash of the set of matching keys.

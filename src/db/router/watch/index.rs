@@ -238,6 +238,7 @@ mod tests {
             id: 0,
             events: keys.iter().map(event).collect(),
             is_reset: keys.is_empty(),
+            txn: None,
             bytes: 1,
             checksum: std::num::NonZeroU32::MIN,
             etcd: EtcdEvents::default(),

@@ -6,6 +6,8 @@
 //! | starting and resuming a watcher | `start` |
 //! | the initial scan, and resets | `scan` |
 //! | a watcher's position in one shard | `cursor` |
+//! | the order of the shards' changes, and whole transactions | `merge` |
+//! | catch-up reads behind the feeds | `log_reader` |
 //! | following the change logs across a resharding | `switches` |
 //! | the watches of an etcd stream, which use revisions instead of tokens | `etcd` |
 //! | recent changes, fetched once for all watchers on a node | `feed` |
@@ -21,8 +23,8 @@
 //!   the next message is built only after the client has taken the previous one.
 //! * A change wakes only the matching watchers. Other watchers move their cursors past it when
 //!   their next resume token is due.
-//! * Between two tokens, each change of a key is delivered once and in order. There is no order
-//!   across shards.
+//! * Between two tokens, each change of a key is delivered once and in order, and each
+//!   transaction entirely or not at all.
 //! * The initial state is scanned page by page while writes continue, so changes that the scan
 //!   already reflects may be delivered again. The state is complete at the next token.
 //! * If the needed changes are no longer retained, the watcher sends a reset, which makes the
@@ -37,6 +39,8 @@ pub(crate) mod filter;
 pub(super) mod fuzzing;
 mod index;
 mod large_changes;
+mod log_reader;
+mod merge;
 mod position;
 mod scan;
 mod start;
@@ -50,7 +54,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::select;
+use futures::future::{select, select_all};
 use kvstore_core::error::Result;
 use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep};
@@ -189,43 +193,6 @@ impl Watcher {
         }
     }
 
-    /// Returns the next events and advances past them, or `None` if some are no longer retained.
-    async fn read_changes(&mut self, router: &Router) -> Result<Option<ChangeBatch>> {
-        let mut batch = ChangeBatch::new(Arc::clone(&self.filter));
-        // Each test and field adds work, and each field adds its name to the message.
-        let bytes_max = MESSAGE_BYTES / self.selection.as_deref().map_or(1, Selection::passes);
-        let count = self.cursors.len();
-        self.turn = (self.turn + 1) % count.max(1);
-
-        for position in 0..count {
-            let cursor = &mut self.cursors[(self.turn + position) % count];
-            while cursor.is_unread && batch.bytes < bytes_max {
-                let read = cursor
-                    .read(router, self.account.as_ref(), self.slices, bytes_max - batch.bytes)
-                    .await;
-                let changes = match read {
-                    Ok(Some(changes)) => changes,
-                    Ok(None) => return Ok(None),
-                    // Deliver these events first. The next call will hit the error again.
-                    Err(_) if batch.events > 0 => return Ok(Some(batch)),
-                    Err(error) => return Err(error),
-                };
-
-                cursor.is_unread = !changes.is_empty();
-                for change in changes {
-                    if change.is_reset {
-                        return Ok(None);
-                    }
-                    cursor.next += 1;
-                    cursor.resume_at =
-                        Position { next: cursor.next, checksum: Some(change.checksum) };
-                    batch.push(change);
-                }
-            }
-        }
-        Ok(Some(batch))
-    }
-
     /// True if a resume token is safe: the state scan is done, and every cursor has passed the
     /// changes made during it.
     fn can_issue_token(&mut self) -> bool {
@@ -242,7 +209,11 @@ impl Watcher {
     fn token(&mut self, router: &Router, now: Instant) -> Result<Token> {
         self.token_due = now + TOKEN_EVERY;
         let positions = self.cursors.iter_mut().map(Cursor::resume_position).collect();
-        token_at(router, self.fingerprint, self.slices, positions)
+        let token = token_at(router, self.fingerprint, self.slices, positions)?;
+
+        let ahead = self.cursors.iter().map(|cursor| &cursor.ahead).enumerate();
+        let ahead = ahead.filter(|(_, ahead)| !ahead.numbers.is_empty());
+        Ok(token.with_ahead(ahead.map(|(index, ahead)| (index, ahead.clone())).collect()))
     }
 
     /// Applies `selection` to the state scan. The caller applies it to the events, which all
@@ -294,7 +265,7 @@ impl Watcher {
                 Err(_) if self.is_stranded(router) => None,
                 changes => changes?,
             };
-            let Some(mut batch) = changes else {
+            let Some((mut batch, awaited)) = changes else {
                 return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             };
             self.is_reading = false;
@@ -322,7 +293,16 @@ impl Watcher {
             let due = if is_due { now + BEGIN_POLL } else { due };
             // Wake up to send a token even if nothing changes.
             self.timer.as_mut().reset(due);
-            select(poll_fn(|context| self.listed.news.poll(context)), self.timer.as_mut()).await;
+            let woken =
+                select(poll_fn(|context| self.listed.news.poll(context)), self.timer.as_mut());
+            if awaited.is_empty() {
+                woken.await;
+            } else {
+                // The index reports only matching changes, but a transaction may wait for others.
+                let feeds =
+                    awaited.into_iter().map(|(feed, seen)| Box::pin(feed.advanced_from(seen)));
+                select(woken, select_all(feeds)).await;
+            }
         }
     }
 
@@ -357,5 +337,6 @@ fn token_at(
         fingerprint,
         slices,
         positions,
+        ahead: Vec::new(),
     })
 }

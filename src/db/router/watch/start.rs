@@ -6,14 +6,18 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use kvstore_core::error::{Error, Reason, Result};
 use smallvec::SmallVec;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::cursor::{Cursor, Milestone};
 use super::index::Registration;
+use super::log_reader::{LogReader, Lookup};
 use super::token::Token;
 use super::{BEGIN_POLL, Filter, Position, Start, TOKEN_EVERY, Watcher, Watches};
 use crate::router::Router;
 use crate::router::shard_map::ShardMap;
+
+/// The size of the reads of the few changes that are made while a watch starts.
+const START_READ_BYTES: usize = 16 << 10;
 
 impl Watches<'_> {
     /// Starts watching the keys of `filter`.
@@ -57,6 +61,8 @@ impl Watches<'_> {
             watcher.seek_to_token(self.router, &token, deadline).await?;
         } else if start == Start::State {
             watcher.begin_state();
+        } else if watcher.cursors.len() > 1 {
+            Box::pin(watcher.seek_to_consistent_cut(self.router, deadline)).await?;
         }
         Ok(watcher)
     }
@@ -108,6 +114,49 @@ impl Watcher {
         }
     }
 
+    /// Moves the cursors, which are at the ends of the change logs, to a consistent cut: if any part of a
+    /// transaction is before the cut, so are its locks in all shards. The watcher can then skip the other
+    /// parts without delivering an earlier change of their keys as if it were the latest.
+    async fn seek_to_consistent_cut(&mut self, router: &Router, deadline: Instant) -> Result<()> {
+        loop {
+            let Ok(skipped) = timeout_at(deadline, self.skip_to_locks(router, deadline)).await
+            else {
+                let message = "the change logs could not be read in time; start the watch again";
+                return Err(Error::new(Reason::NotServing, message));
+            };
+            if skipped.is_ok() || !router.is_outdated(self.slices) {
+                return skipped;
+            }
+            self.seek_to_end(router, deadline).await?;
+        }
+    }
+
+    async fn skip_to_locks(&mut self, router: &Router, deadline: Instant) -> Result<()> {
+        // A transaction with a part before the cursors was prepared before this second read of the ends.
+        let shards: Vec<_> = self.cursors.iter().map(|cursor| cursor.shard).collect();
+        let mut cut = router.watches().next_changes(self.slices, &shards, deadline).await?;
+
+        let mut reader =
+            LogReader::new(router, self.account.clone(), self.slices, START_READ_BYTES);
+        while let Some(index) = self.cursors.iter().zip(&cut).position(|(it, cut)| it.next < *cut) {
+            let cursor = &self.cursors[index];
+            let change = match cursor.feed.get(cursor.next) {
+                Some(Lookup::Found(change)) => Some(change),
+                _ => reader.get_committed(cursor.shard, cursor.next).await?,
+            };
+            let Some(change) = change else {
+                self.move_cursors(std::iter::repeat(Position::INVALID));
+                break;
+            };
+
+            for (other, position) in change.txn.iter().flat_map(|it| self.watched_positions(it)) {
+                cut[other] = cut[other].max(position);
+            }
+            self.cursors[index].advance(&change);
+        }
+        Ok(())
+    }
+
     /// Moves the cursors back to the positions in the resume token. If a position is invalid, the
     /// next message makes the client discard its state, and a new scan follows.
     ///
@@ -130,6 +179,9 @@ impl Watcher {
             }
             if let Some(positions) = self.verify(router, token, deadline).await? {
                 self.move_cursors(positions);
+                for (index, ahead) in &token.ahead {
+                    self.cursors[*index].ahead = ahead.clone();
+                }
                 return Ok(());
             }
         }
@@ -138,7 +190,8 @@ impl Watcher {
         Ok(())
     }
 
-    /// Returns the positions of `token`, if they lie in the change logs that end at the cursors.
+    /// Returns a list that starts with the positions of `token`, if they lie in the change logs that end
+    /// at the cursors.
     async fn verify(
         &self,
         router: &Router,
@@ -151,13 +204,12 @@ impl Watcher {
             return Ok(None);
         }
 
-        let checks = self.cursors.iter().zip(&token.positions).map(|(cursor, claimed)| {
-            router.watches().verify_position(
-                self.slices,
-                (cursor.shard, cursor.resume_at),
-                *claimed,
-                deadline,
-            )
+        // A rollback may have replaced the changes that were delivered ahead, and kept the position.
+        let ahead = token.ahead.iter().filter_map(|(index, ahead)| Some((*index, ahead.end()?)));
+        let claims = token.positions.iter().copied().enumerate().chain(ahead);
+        let checks = claims.map(|(index, claimed)| {
+            let Cursor { shard, resume_at, .. } = self.cursors[index];
+            router.watches().verify_position(self.slices, (shard, resume_at), claimed, deadline)
         });
         Ok(try_join_all(checks).await?.into_iter().collect())
     }

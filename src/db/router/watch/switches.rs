@@ -13,7 +13,6 @@ use kvstore_core::types::ShardId;
 use tokio::time::Instant;
 
 use super::cursor::Cursor;
-use super::feed::READ_BYTES;
 use super::{Position, Watcher, Watches};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::delivery::TRANSFER_MAX;
@@ -50,14 +49,15 @@ impl Watches<'_> {
         Some(position_of(shard, record.targets, &record.starts))
     }
 
-    /// Returns the changes of a retired shard starting at `from`, or `None` if they are gone.
+    /// Returns about `bytes` of a retired shard's changes starting at `from`, or `None` if they are gone.
     pub(super) async fn retired_changes(
         self,
         shard: ShardId,
         from: u64,
+        bytes: usize,
     ) -> Result<Option<Changes>> {
         // A silent holder fails the read much sooner, so this deadline limits only a slow transfer.
-        self.router.read_retired_log(shard, from, READ_BYTES, Instant::now() + TRANSFER_MAX).await
+        self.router.read_retired_log(shard, from, bytes, Instant::now() + TRANSFER_MAX).await
     }
 }
 

@@ -3,15 +3,17 @@
 //!
 //! | bytes | contents |
 //! |---|---|
-//! | 0 | format, `1` or `2` |
+//! | 0 | format, `1` to `3` |
 //! | 1..17 | cluster id |
 //! | 17..25 | fingerprint of the filter |
 //! | varints | the shard map: first shard and shard count |
 //! | varints | number of watched shards, then each one's next sequence number |
-//! | 4 per shard | format 2 only: the checksum of each position (`position.rs`), or 0 if unknown |
+//! | 4 per shard | from format 2: the checksum of each position (`position.rs`), or 0 if unknown |
+//! | rest | format 3 only, for each shard with changes that were delivered ahead of its position: its index among the watched shards, the number of changes, the distance of each from its predecessor or the position (varints), and the checksum of the last (4) |
 //! | last 4 | CRC-32C of the preceding bytes |
 //!
-//! Clients see the token as base64url text. Nodes issue format 2, and still accept format 1.
+//! Clients see the token as base64url text. Nodes issue format 3 only if they need its last field, which
+//! implies cluster version 8, and otherwise format 2. They still accept format 1.
 
 use std::num::NonZeroU32;
 
@@ -22,6 +24,7 @@ use kvstore_storage::util::coding::{Cursor, put_varint};
 use smallvec::SmallVec;
 use uuid::Uuid;
 
+use super::cursor::DeliveredAhead;
 use super::position::Position;
 use crate::router::shard_map::ShardMap;
 
@@ -30,6 +33,7 @@ use crate::router::shard_map::ShardMap;
 pub(super) enum Format {
     Plain = 1,
     WithChecksums = 2,
+    WithAhead = 3,
 }
 
 /// Maximum token length. Longer input is rejected without decoding.
@@ -45,9 +49,16 @@ pub(super) struct Token {
     pub(super) slices: ShardMap,
     /// The position in each watched shard, in shard order.
     pub(super) positions: SmallVec<Position, 1>,
+    /// The changes after the positions that were delivered already, by index in `positions`.
+    pub(super) ahead: Vec<(usize, DeliveredAhead)>,
 }
 
 impl Token {
+    pub(super) fn with_ahead(self, ahead: Vec<(usize, DeliveredAhead)>) -> Self {
+        let format = if ahead.is_empty() { self.format } else { Format::WithAhead };
+        Self { format, ahead, ..self }
+    }
+
     pub(super) fn encode(&self) -> String {
         let mut bytes = Vec::with_capacity(40 + 8 * self.positions.len());
         bytes.push(self.format as u8);
@@ -60,10 +71,21 @@ impl Token {
         for position in &self.positions {
             put_varint(&mut bytes, position.next);
         }
-        if self.format == Format::WithChecksums {
+        if self.format != Format::Plain {
             for position in &self.positions {
                 bytes.extend(position.checksum.map_or(0, NonZeroU32::get).to_le_bytes());
             }
+        }
+
+        for (index, DeliveredAhead { numbers, checksum }) in &self.ahead {
+            let mut previous = self.positions[*index].next;
+            let numbers = numbers.range(previous..);
+            put_varint(&mut bytes, *index as u64);
+            put_varint(&mut bytes, numbers.clone().count() as u64);
+            for &number in numbers {
+                put_varint(&mut bytes, number - std::mem::replace(&mut previous, number));
+            }
+            bytes.extend(checksum.map_or(0, NonZeroU32::get).to_le_bytes());
         }
 
         let check = crc32c::crc32c(&bytes);
@@ -95,6 +117,7 @@ impl Token {
         let format = match body.first() {
             Some(1) => Format::Plain,
             Some(2) => Format::WithChecksums,
+            Some(3) => Format::WithAhead,
             _ => return Err(invalid("has a version that this node does not support")),
         };
         let token = Self::read(format, &body[1..]).ok_or_else(|| invalid("is malformed"))?;
@@ -115,13 +138,28 @@ impl Token {
         for _ in 0..cursor.varint()? {
             positions.push(Position { next: cursor.varint()?, checksum: None });
         }
-        if format == Format::WithChecksums {
+        if format != Format::Plain {
             for position in &mut positions {
                 position.checksum = NonZeroU32::new(cursor.u32()?);
             }
         }
 
-        cursor.is_empty().then_some(Self { format, cluster, fingerprint, slices, positions })
+        let mut ahead: Vec<(usize, DeliveredAhead)> = Vec::new();
+        while format == Format::WithAhead && !cursor.is_empty() {
+            let index = usize::try_from(cursor.varint()?).ok();
+            let index = index.filter(|index| ahead.last().is_none_or(|(last, _)| last < index))?;
+            let mut number = positions.get(index)?.next;
+
+            let mut delivered = DeliveredAhead::default();
+            for _ in 0..cursor.varint()? {
+                number = number.checked_add(cursor.varint()?)?;
+                delivered.numbers.insert(number);
+            }
+            delivered.checksum = NonZeroU32::new(cursor.u32()?);
+            ahead.push((index, delivered));
+        }
+
+        cursor.is_empty().then_some(Self { format, cluster, fingerprint, slices, positions, ahead })
     }
 }
 
@@ -137,7 +175,14 @@ mod tests {
             |&(next, checksum): &(u64, u32)| Position { next, checksum: NonZeroU32::new(checksum) };
         let positions = positions.iter().map(position).collect();
         let slices = ShardMap::ungrouped(0, 2);
-        Token { format, cluster: Uuid::from_u128(7), fingerprint: 8, slices, positions }
+        Token {
+            format,
+            cluster: Uuid::from_u128(7),
+            fingerprint: 8,
+            slices,
+            positions,
+            ahead: Vec::new(),
+        }
     }
 
     fn sealed(body: &[u8]) -> String {
@@ -145,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn both_formats_keep_their_bytes() {
+    fn all_formats_keep_their_bytes() {
         let fields =
             [&7u128.to_be_bytes()[..], &8u64.to_le_bytes(), &[0, 2, 2, 1, 0xac, 2]].concat();
         let plain = sealed(&[&[1], &fields[..]].concat());
@@ -153,6 +198,17 @@ mod tests {
         assert_eq!(Token::decode(&plain, 8).ok(), Some(token(Format::Plain, &[(1, 0), (300, 0)])));
         let checked = sealed(&[&[2], &fields[..], &[0, 0, 0, 0, 9, 0, 0, 0]].concat());
         assert_eq!(token(Format::WithChecksums, &[(1, 0), (300, 9)]).encode(), checked);
+
+        let ahead = DeliveredAhead { numbers: [300, 305].into(), checksum: NonZeroU32::new(6) };
+        let full = token(Format::WithChecksums, &[(1, 0), (300, 9)]).with_ahead(vec![(1, ahead)]);
+        let with =
+            |ahead: &[u8]| sealed(&[&[3], &fields[..], &[0, 0, 0, 0, 9, 0, 0, 0], ahead].concat());
+        assert_eq!(full.encode(), with(&[1, 2, 0, 5, 6, 0, 0, 0]));
+        assert_eq!(Token::decode(&full.encode(), 8).ok(), Some(full));
+        assert!(
+            Token::decode(&with(&[2, 2, 0, 5, 6, 0, 0, 0]), 8).is_err(),
+            "there is no third shard"
+        );
     }
 
     #[test]
@@ -164,7 +220,7 @@ mod tests {
             error.message().to_owned()
         };
         assert!(why(&text, 9).contains("other keys"));
-        assert!(why(&sealed(&[3]), 8).contains("version"));
+        assert!(why(&sealed(&[4]), 8).contains("version"));
         for wrong in ["x", "????", &text[1..], &text[..text.len() - 1]] {
             assert!(why(wrong, 8).contains("malformed"), "{wrong}");
         }

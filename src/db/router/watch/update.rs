@@ -130,6 +130,7 @@ mod tests {
                 id,
                 events: events.into(),
                 is_reset: false,
+                txn: None,
                 bytes: 1,
                 checksum,
                 etcd: EtcdEvents::default(),
@@ -141,6 +142,7 @@ mod tests {
             fingerprint: 7,
             slices: ShardMap::ungrouped(0, 1),
             positions: [Position { next, checksum: None }].into(),
+            ahead: Vec::new(),
         });
         batch
     }

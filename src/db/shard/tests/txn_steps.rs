@@ -40,7 +40,7 @@ fn finish(id: TxnId, decided: Option<CommitDecision>) -> Command {
 }
 
 const fn decided(succeeded: bool, vote: PrepareNumber) -> CommitDecision {
-    CommitDecision { succeeded, vote }
+    CommitDecision { succeeded, vote, positions: Vec::new() }
 }
 
 fn settle(id: TxnId) -> Command {
@@ -97,6 +97,7 @@ fn commit(id: TxnId, name: &str, text: &str) -> Commit {
                 vec![None, Some(Ok(OperationResult::Get(None)))],
             ],
             has_reads: false,
+            positions: Vec::new(),
         },
     }
 }

@@ -193,7 +193,7 @@ fn prepared_transaction_is_indexed_even_beyond_the_limits() {
     let TxnStepResult::Prepared { vote, .. } = *result else { panic!("{result:?}") };
     shard.create_largest_indexes();
 
-    let decided = Some(CommitDecision { succeeded: true, vote });
+    let decided = Some(CommitDecision { succeeded: true, vote, positions: Vec::new() });
     let finish = Change::txn_step(TxnStep::Finish { id: TxnId(1), decided });
     assert_eq!(shard.apply(finish), Outcome::TxnStep(Box::new(TxnStepResult::Done)));
     assert_eq!(shard.rows().len(), 1 + 10 * 8 * 2);

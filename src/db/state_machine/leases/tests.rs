@@ -216,7 +216,10 @@ fn revocation_waits_for_a_prepared_put() {
     let Outcome::TxnStep(prepared) = prepared else { panic!("{prepared:?}") };
     let TxnStepResult::Prepared { vote, .. } = *prepared else { panic!("{prepared:?}") };
     assert_eq!(shard.revoke(), progress(1, LeaseBacklog::Blocked));
-    step(TxnStep::Finish { id, decided: Some(CommitDecision { succeeded: true, vote }) });
+    step(TxnStep::Finish {
+        id,
+        decided: Some(CommitDecision { succeeded: true, vote, positions: Vec::new() }),
+    });
     assert!(shard.has(0));
     assert_eq!(shard.revoke(), progress(0, LeaseBacklog::Empty));
     assert!(!shard.has(0));

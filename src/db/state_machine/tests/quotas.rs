@@ -210,7 +210,8 @@ fn prepare_is_checked_and_finish_is_not() {
     let shard = Shard::with_quota(ANY, 1);
     let Outcome::TxnStep(result) = shard.apply(prepare_put(1, "a/1")) else { panic!("rejected") };
     let TxnStepResult::Prepared { vote, .. } = *result else { panic!("{result:?}") };
-    let commit = finish(TxnId(1), Some(CommitDecision { succeeded: true, vote }));
+    let commit =
+        finish(TxnId(1), Some(CommitDecision { succeeded: true, vote, positions: Vec::new() }));
 
     assert_eq!(shard.verdicts(&[set("a/2", "1"), prepare_put(2, "a/3"), commit.into()]), "+-+");
     assert_eq!(shard.usage().keys, 2);

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 
 use kvstore_core::cluster::{KeyGroups, key_hash, slice_of};
 use kvstore_core::command::{
-    Commit, Operation, ParticipantResults, TxnStepResult, Update, lease_hash, new_lease_id,
+    Commit, DetailedStep, Operation, ParticipantResults, TxnStepResult, Update, lease_hash,
+    new_lease_id,
 };
 use kvstore_json::Patch;
 use rand::rngs::StdRng;
@@ -246,14 +247,14 @@ impl Model {
         let mut prepared = Vec::new();
         for (shard, (part, positions)) in parts {
             let outcome = self.shards[shard].apply(prepare(id, part));
-            let Outcome::TxnStep(result) = outcome else { panic!("{outcome:?}") };
-            let TxnStepResult::Prepared { vote, lists, .. } = *result else {
+            let result = DetailedStep::try_from(outcome).expect("is prepared").result;
+            let TxnStepResult::Prepared { vote, lists, .. } = result else {
                 panic!("not prepared")
             };
             for (position, result) in positions.into_iter().zip(&lists[0]) {
                 rest.lists[0][position] = Some(result.clone());
             }
-            prepared.push((shard, CommitDecision { succeeded: true, vote }));
+            prepared.push((shard, CommitDecision { succeeded: true, vote, positions: Vec::new() }));
         }
 
         let fingerprint = fingerprint.bytes();

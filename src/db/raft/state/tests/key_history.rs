@@ -19,7 +19,7 @@ use crate::state_machine::key_history::rows::{
     Timeline, VersionRow, read_timeline, read_version, version_key,
 };
 use crate::state_machine::key_history::tests::{assert_consistent, policy};
-use crate::state_machine::locks::Verdict;
+use crate::state_machine::locks::{CommitNotice, Verdict};
 use crate::state_machine::memory::MemoryPlan;
 
 /// The wall time of attributed writes, which is far from the shard's clock.
@@ -66,7 +66,7 @@ impl Shard {
         let Outcome::TxnStep(result) = self.apply(&[prepare(part)]) else { panic!("rejected") };
         let TxnStepResult::Prepared { vote, .. } = *result else { panic!("not prepared") };
 
-        let decided = Some(CommitDecision { succeeded: true, vote });
+        let decided = Some(CommitDecision { succeeded: true, vote, positions: Vec::new() });
         Change::txn_step(TxnStep::Finish { id: TxnId(1), decided }).into()
     }
 
@@ -204,7 +204,11 @@ fn no_version_is_dated_before_an_earlier_change_of_its_shard() {
     let TxnStepResult::Prepared { vote, .. } = prepared.result else { panic!("not prepared") };
     assert_eq!(prepared.time, Some(history_time(WALL + 62_000)));
     let verdict = Verdict { succeeded: true, time: Some(history_time(WALL + 99_000)) };
-    shard.apply(&[Verdict::finish_command(TxnId(1), Some((verdict, vote))), by("bob", delete())]);
+    let notice = CommitNotice { verdict, votes: vec![(ShardId(1), vote)], positions: Vec::new() };
+    shard.apply(&[
+        CommitNotice::finish_command(TxnId(1), ShardId(1), Some(&notice)),
+        by("bob", delete()),
+    ]);
 
     let times: Vec<_> = shard.rows().iter().map(|row| row.attribution.fields().time).collect();
     assert_eq!(times, [70, 62_000, 99_000, 99_000].map(|it| history_time(WALL + it)));

@@ -114,8 +114,12 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
     let outcomes = shard.apply(&[&[first, prepare(3, 119..140, Vec::new()), small()]]);
     assert_eq!(outcomes[1..], [Outcome::Deferred, Outcome::Deferred]);
 
-    let decided = Some(CommitDecision { succeeded: true, vote: vote_of(&outcomes[0]) });
-    let finish = || step(TxnStep::Finish { id: TxnId(2), decided });
+    let decided = Some(CommitDecision {
+        succeeded: true,
+        vote: vote_of(&outcomes[0]),
+        positions: Vec::new(),
+    });
+    let finish = || step(TxnStep::Finish { id: TxnId(2), decided: decided.clone() });
     assert_eq!(shard.apply(&[&[small(), finish()]])[1], Outcome::Deferred);
     let done = Outcome::TxnStep(Box::new(TxnStepResult::Done));
     assert_eq!(shard.apply(&[&[finish(), small()]]), [done, Outcome::Deferred]);

@@ -49,7 +49,10 @@ impl Shard {
             self.apply(&[step(TxnStep::Prepare(Prepare { id, age: 1, home, not_after, part }))]);
         let Outcome::TxnStep(result) = &outcomes[0] else { panic!("{outcomes:?}") };
         let TxnStepResult::Prepared { vote, .. } = **result else { panic!("{result:?}") };
-        step(TxnStep::Finish { id, decided: Some(CommitDecision { succeeded: true, vote }) })
+        step(TxnStep::Finish {
+            id,
+            decided: Some(CommitDecision { succeeded: true, vote, positions: Vec::new() }),
+        })
     }
 
     fn write(&self, txn: Txn, as_intent: bool) {

@@ -8,7 +8,7 @@ use kvstore_core::error::{Error, Kind, Result};
 use tokio::time::{Instant, sleep};
 
 use super::super::READ_WITHIN;
-use super::super::feed::ChangeList;
+use super::super::feed::{ChangeList, READ_BYTES};
 use crate::router::{Etcd, EtcdFailure, EtcdResult, Freshness, RevisionBounds};
 
 /// The pause before a failed catch-up read is retried.
@@ -40,7 +40,13 @@ impl Etcd<'_> {
 
                 let read = router
                     .watches()
-                    .changes_of(router.slices(), shard, from, Freshness::Stale, READ_WITHIN)
+                    .changes_of(
+                        router.slices(),
+                        shard,
+                        (from, READ_BYTES),
+                        Freshness::Stale,
+                        READ_WITHIN,
+                    )
                     .await?;
                 match read.changes.filter(|changes| !changes.rows.is_empty()) {
                     Some(changes) => Ok(OldChanges::Found(

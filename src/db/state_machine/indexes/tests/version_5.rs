@@ -39,7 +39,7 @@ impl Shard {
     fn commit(&self, prepared: Outcome) {
         let Outcome::TxnStep(result) = prepared else { panic!("{prepared:?}") };
         let TxnStepResult::Prepared { vote, .. } = *result else { panic!("{result:?}") };
-        let decided = Some(CommitDecision { succeeded: true, vote });
+        let decided = Some(CommitDecision { succeeded: true, vote, positions: Vec::new() });
         self.apply(Change::txn_step(TxnStep::Finish { id: TxnId(1), decided }));
     }
 }

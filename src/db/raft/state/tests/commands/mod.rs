@@ -10,9 +10,9 @@ mod kinds;
 use bytes::Bytes;
 use kvstore_core::command::{
     self, Commit, CommitDecision, Condition, IndexCommand, LeaseCommand, LeaseRef, LeaseScope,
-    LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement, Predicate, Prepare,
-    PrepareNumber, QuotaFindings, QuotaLimit, QuotaViolation, RecountStep, Reshard, Split, Txn,
-    TxnId, TxnStep, TxnStepResult, Update,
+    LeaseUser, MIGRATED_OWNER, Operation, PRIMARY_POSITION, ParticipantResults, Postponement,
+    Predicate, Prepare, PrepareNumber, QuotaFindings, QuotaLimit, QuotaViolation, RecountStep,
+    Reshard, Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
 };
 use kvstore_core::types::{LeaseId, RequestLimits, ShardId};
 use rand::rngs::StdRng;
@@ -265,7 +265,8 @@ impl Generator {
             CommandKind::Commit => self.commit_change(not_after),
             CommandKind::Finish => {
                 let (id, vote) = self.prepared.pop().unwrap_or((self.old_txn(), 1));
-                let decided = CommitDecision { succeeded: self.random.random(), vote };
+                let positions = vec![(ShardId(0), 1), (ShardId(1), 7)];
+                let decided = CommitDecision { succeeded: self.random.random(), vote, positions };
                 let decided = self.random.random_ratio(3, 4).then_some(decided);
                 step(TxnStep::Finish { id, decided })
             }
@@ -428,6 +429,7 @@ impl Generator {
             room: [part.found_bytes_max; 2],
             lists: [vec![None; part.operations.len()], vec![None; part.otherwise.len()]],
             has_reads: id.0.is_multiple_of(2),
+            positions: vec![(ShardId(1), 7), (ShardId(0), PRIMARY_POSITION)],
         };
         let (fingerprint, votes) = (id.0.to_le_bytes(), vec![(ShardId(1), 7)]);
         Commit { id, age: 1, not_after, fingerprint, votes, part, rest }
