@@ -3,6 +3,7 @@
 //! A client has no way to close a snapshot except by reading its last page, so abandoned snapshots
 //! are normal. When a client reaches its snapshot limit, the node therefore releases that client's
 //! oldest snapshot instead of returning an error. Other clients' snapshots are never affected.
+//! The snapshot of a `Scan` ends with its stream, so those snapshots have their own limit, without eviction.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_db::budget::{Budget, Charge, Share};
-use kvstore_db::router::{Query, Router, Snapshot};
+use kvstore_db::router::{HeldSnapshot, Query, Router, Snapshot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -21,6 +22,9 @@ use crate::memory::CallMemory;
 /// most half of them.
 const SNAPSHOTS_MAX: usize = 128;
 
+/// Maximum number of a node's streams that hold a snapshot. A single client may have half of them.
+const STREAMS_MAX: usize = 1024;
+
 /// Number of evicted snapshots that a node remembers, so that it can explain why they are gone.
 const EVICTED_MAX: usize = 4096;
 
@@ -30,6 +34,7 @@ pub(super) const IDLE_MAX: Duration = Duration::from_mins(1);
 /// The snapshots that were taken through this node and have not expired.
 pub(crate) struct OpenSnapshots {
     budget: Arc<Budget>,
+    streams: Arc<Budget>,
     /// For each snapshot, the guard that counts it against the limit, and its expiry time.
     open: Mutex<BTreeMap<Uuid, (Charge, Instant)>>,
     /// The latest snapshots that were closed because their client had too many, oldest first.
@@ -39,7 +44,8 @@ pub(crate) struct OpenSnapshots {
 impl Default for OpenSnapshots {
     fn default() -> Self {
         let budget = Budget::new("open snapshots per node", "snapshots", SNAPSHOTS_MAX);
-        Self { budget, open: Mutex::default(), evicted: Mutex::default() }
+        let streams = Budget::new("scans with a snapshot per node", "scans", STREAMS_MAX);
+        Self { budget, streams, open: Mutex::default(), evicted: Mutex::default() }
     }
 }
 
@@ -63,6 +69,19 @@ impl OpenSnapshots {
             self.open.lock().insert(snapshot.id, (charge, Instant::now() + IDLE_MAX));
         }
         Ok(snapshot)
+    }
+
+    /// As [`Self::take`], for a stream. Also returns the guard that counts it against the limit.
+    pub(super) async fn hold(
+        &self,
+        router: &Router,
+        query: &Query,
+        memory: &CallMemory,
+        deadline: Instant,
+    ) -> Result<(HeldSnapshot, Option<Charge>)> {
+        let account = memory.account().map(|it| self.streams.account(it.client()));
+        let charge = account.map(|account| account.charge(1, Share::Half)).transpose()?;
+        Ok((router.snapshots().hold(query, deadline).await?, charge))
     }
 
     fn charge(&self, router: &Router, memory: &CallMemory) -> Result<Option<Charge>> {

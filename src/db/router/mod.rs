@@ -94,6 +94,7 @@ pub use self::remote_server::RemoteReadServer;
 pub use self::select::ScanReport;
 pub use self::selection::{Order, Selection};
 pub use self::snapshot::etcd::{EtcdExport, EtcdExportItem};
+pub use self::snapshot::held::HeldSnapshot;
 pub use self::snapshot::{Snapshot, Snapshots};
 pub use self::statistics::{ClusterCounts, Statistics};
 pub use self::totals::{Aggregation, Group, Totals, TotalsToken};

@@ -17,6 +17,7 @@
 mod documents;
 pub(crate) mod etcd;
 pub(crate) mod export;
+pub(super) mod held;
 pub(crate) mod key_group;
 mod paused;
 

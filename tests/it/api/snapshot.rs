@@ -58,15 +58,13 @@ async fn snapshot_pages_are_consistent_and_a_watch_resumes_after_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn scan_of_a_snapshot_does_not_see_later_writes() {
+async fn default_scan_does_not_see_later_writes() {
     let node = TestNode::with(&[SPLIT]).await;
     let mut client = node.client().await;
     for number in 0..3_000 {
         client.put(put(format!("k/{number:04}"), "1")).await.expect("stored");
     }
-    let consistency = Consistency::Snapshot.into();
-    let scan = ScanRequest { consistency, ..ScanRequest::default() };
-    let mut items = client.scan(scan).await.expect("it begins").into_inner();
+    let mut items = client.scan(ScanRequest::default()).await.expect("it begins").into_inner();
     let mut count = 0;
     while let Some(item) = items.message().await.expect("no error") {
         if count == 0 {

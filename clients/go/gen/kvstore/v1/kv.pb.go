@@ -47,9 +47,9 @@ const (
 	// INVALID_ARGUMENT unless the operator has enabled lease reads.
 	Consistency_CONSISTENCY_LEASE Consistency = 3
 	// Linearizable, and reads one point-in-time snapshot across all shards and all pages of a Range
-	// or Scan. The snapshot is released after the last page, after one minute without a request, or
-	// after 24 hours in total. Requesting another page then returns FAILED_PRECONDITION with reason
-	// SNAPSHOT_GONE, and the read must be restarted.
+	// or Scan. The snapshot is released after the last page, after one minute without a request (for
+	// a Scan, one hour without progress), or after 24 hours in total. The next page then fails with
+	// FAILED_PRECONDITION and reason SNAPSHOT_GONE, and the read must be restarted.
 	Consistency_CONSISTENCY_SNAPSHOT Consistency = 4
 )
 

@@ -106,7 +106,8 @@ type KvServiceClient interface {
 	// with concurrent writes, a key that exists throughout the pagination is returned exactly once.
 	Range(ctx context.Context, in *RangeRequest, opts ...grpc.CallOption) (*RangeResponse, error)
 	// Streams all keys in a range, in key order. The server's memory use does not depend on the size
-	// of the range.
+	// of the range. A linearizable scan returns one state of the keys, from a snapshot if it is large.
+	// If that snapshot is lost, the stream ends with UNAVAILABLE.
 	//
 	// In REST, the response is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent
 	// events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
@@ -116,9 +117,9 @@ type KvServiceClient interface {
 	// until `next_page_token` is empty.
 	Count(ctx context.Context, in *CountRequest, opts ...grpc.CallOption) (*CountResponse, error)
 	// Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-	// order, and each change is delivered once between two resume tokens. The first token is sent as
-	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
-	// when the node stops.
+	// order, and each change is delivered once between two resume tokens. No token divides a
+	// transaction or an atomic batch. The first token is sent as soon as the watch is up to date;
+	// after that, a token is sent at least every 30 seconds, and when the node stops.
 	//
 	// A watch can be resumed from a token on any node, even after restarts, leader changes, replica
 	// moves and reshardings. If the changes after the token are no longer retained, or the data was
@@ -472,7 +473,8 @@ type KvServiceServer interface {
 	// with concurrent writes, a key that exists throughout the pagination is returned exactly once.
 	Range(context.Context, *RangeRequest) (*RangeResponse, error)
 	// Streams all keys in a range, in key order. The server's memory use does not depend on the size
-	// of the range.
+	// of the range. A linearizable scan returns one state of the keys, from a snapshot if it is large.
+	// If that snapshot is lost, the stream ends with UNAVAILABLE.
 	//
 	// In REST, the response is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent
 	// events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
@@ -482,9 +484,9 @@ type KvServiceServer interface {
 	// until `next_page_token` is empty.
 	Count(context.Context, *CountRequest) (*CountResponse, error)
 	// Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-	// order, and each change is delivered once between two resume tokens. The first token is sent as
-	// soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
-	// when the node stops.
+	// order, and each change is delivered once between two resume tokens. No token divides a
+	// transaction or an atomic batch. The first token is sent as soon as the watch is up to date;
+	// after that, a token is sent at least every 30 seconds, and when the node stops.
 	//
 	// A watch can be resumed from a token on any node, even after restarts, leader changes, replica
 	// moves and reshardings. If the changes after the token are no longer retained, or the data was

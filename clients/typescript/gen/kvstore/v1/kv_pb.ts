@@ -5629,9 +5629,9 @@ export enum Consistency {
 
   /**
    * Linearizable, and reads one point-in-time snapshot across all shards and all pages of a Range
-   * or Scan. The snapshot is released after the last page, after one minute without a request, or
-   * after 24 hours in total. Requesting another page then returns FAILED_PRECONDITION with reason
-   * SNAPSHOT_GONE, and the read must be restarted.
+   * or Scan. The snapshot is released after the last page, after one minute without a request (for
+   * a Scan, one hour without progress), or after 24 hours in total. The next page then fails with
+   * FAILED_PRECONDITION and reason SNAPSHOT_GONE, and the read must be restarted.
    *
    * @generated from enum value: CONSISTENCY_SNAPSHOT = 4;
    */
@@ -5904,7 +5904,8 @@ export const KvService: GenService<{
   },
   /**
    * Streams all keys in a range, in key order. The server's memory use does not depend on the size
-   * of the range.
+   * of the range. A linearizable scan returns one state of the keys, from a snapshot if it is large.
+   * If that snapshot is lost, the stream ends with UNAVAILABLE.
    *
    * In REST, the response is a JSON array, NDJSON (Accept: application/x-ndjson) or server-sent
    * events (Accept: text/event-stream). An error in mid-stream aborts the body, so that a partial
@@ -5930,9 +5931,9 @@ export const KvService: GenService<{
   },
   /**
    * Streams changes to keys: puts, deletes and expirations. Changes to the same key arrive in
-   * order, and each change is delivered once between two resume tokens. The first token is sent as
-   * soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
-   * when the node stops.
+   * order, and each change is delivered once between two resume tokens. No token divides a
+   * transaction or an atomic batch. The first token is sent as soon as the watch is up to date;
+   * after that, a token is sent at least every 30 seconds, and when the node stops.
    *
    * A watch can be resumed from a token on any node, even after restarts, leader changes, replica
    * moves and reshardings. If the changes after the token are no longer retained, or the data was
