@@ -79,15 +79,6 @@ impl Entry {
         Self(pb::Item { key, version, ttl, lease, content })
     }
 
-    pub(super) fn from_scan(response: pb::ScanResponse) -> Self {
-        let pb::ScanResponse { key, content, version, ttl, lease } = response;
-        let content = content.map(|content| match content {
-            pb::scan_response::Content::Value(text) => Content::Value(text),
-            pb::scan_response::Content::Raw(bytes) => Content::Raw(bytes),
-        });
-        Self(pb::Item { key, version, ttl, lease, content })
-    }
-
     /// Returns the entry of a past version, with the lifetime that its last touch gave it.
     pub(super) fn from_version(past: pb::KeyVersion) -> Self {
         let (ttl, lease) = match past.touched_ttl {

@@ -1,6 +1,6 @@
 //! Calls on a key range: paged reads, scans, folder listings, counts and range deletes.
 
-use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -8,11 +8,13 @@ use tokio::time::Instant;
 use super::request::{Call, awaitable, options};
 use super::{Client, Entry, Result, ResultStream};
 use crate::proto::v1 as pb;
-use crate::raw;
 
 /// The server's default page size. A larger limit is not sent as the page size, because it could
 /// exceed the server's maximum.
 const PAGE_SIZE_DEFAULT: u32 = 1000;
+
+/// A scan reads its snapshot at least this often, because the server releases it after an idle minute.
+const RENEW_AFTER: Duration = Duration::from_secs(20);
 
 impl Client {
     /// Reads entries in key order, fetching pages on demand.
@@ -30,8 +32,10 @@ impl Client {
         Range { call: self.call(), message: pb::RangeRequest::default(), limit: None }
     }
 
-    /// Reads the same entries as [`Self::range`] over one server stream, which resumes after a broken
-    /// connection. The client's timeout limits the wait for each entry.
+    /// Reads the same entries as [`Self::range`] from one state of the store, as for an export.
+    ///
+    /// A linearizable scan with several pages reads a snapshot, which lasts while entries are consumed. If
+    /// the snapshot is lost, for example in a restart, the scan fails with the reason `SNAPSHOT_GONE`.
     pub fn scan(&self) -> Scan {
         Scan { call: self.call(), message: pb::RangeRequest::default(), limit: None }
     }
@@ -74,7 +78,7 @@ impl Range {
 
     /// Returns the entries.
     pub fn stream(self) -> ResultStream<Entry> {
-        self.pages(|page, _| page.items.into_iter().map(Entry).collect())
+        self.pages(entries_of)
     }
 
     /// Fetches the pages. `items` converts a page, given whether the order is descending.
@@ -83,20 +87,38 @@ impl Range {
         items: fn(pb::RangeResponse, bool) -> Vec<T>,
     ) -> ResultStream<T> {
         ResultStream::paged(self, move |mut range| async move {
-            let mut request = range.message.clone();
-            request.limit = page_limit(range.limit, request.limit);
-
-            let mut page = range.call.clone().client()?.range(request).await?;
-            range.message.page_token = std::mem::take(&mut page.next_page_token);
-            let mut items = items(page, range.message.reverse);
-            if let Some(left) = &mut range.limit {
-                items.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
-                *left -= items.len() as u64;
-            }
-            let has_more = !range.message.page_token.is_empty() && range.limit != Some(0);
-            Ok((items, has_more.then_some(range)))
+            let page = range.next_page(range.message.limit, items).await?;
+            Ok((page, range.has_more().then_some(range)))
         })
     }
+
+    /// Reads a page of at most `size` items, and advances past it.
+    async fn next_page<T>(
+        &mut self,
+        size: Option<u32>,
+        items: fn(pb::RangeResponse, bool) -> Vec<T>,
+    ) -> Result<Vec<T>> {
+        let request =
+            pb::RangeRequest { limit: page_limit(self.limit, size), ..self.message.clone() };
+        let mut page = self.call.clone().client()?.range(request).await?;
+        self.message.page_token = std::mem::take(&mut page.next_page_token);
+
+        let mut items = items(page, self.message.reverse);
+        if let Some(left) = &mut self.limit {
+            items.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
+            *left -= items.len() as u64;
+        }
+        Ok(items)
+    }
+
+    /// True if another page follows the page that was read last.
+    fn has_more(&self) -> bool {
+        !self.message.page_token.is_empty() && self.limit != Some(0)
+    }
+}
+
+fn entries_of(page: pb::RangeResponse, _reverse: bool) -> Vec<Entry> {
+    page.items.into_iter().map(Entry).collect()
 }
 
 /// Returns the limit of the next page, given the number of results that are still wanted.
@@ -133,29 +155,65 @@ impl Scan {
 
     fn entries(self) -> ResultStream<Entry> {
         let Self { call, message, limit } = self;
-        // These scans use pages, because a broken stream would lose its snapshot, and a filtered
-        // stream can be silent for longer than any timeout.
-        if message.consistency() == pb::Consistency::Snapshot || !message.filter.is_empty() {
-            return Range { call, message, limit }.stream();
-        }
-        let request = pb::ScanRequest {
-            start_key: message.start_key,
-            end_key: message.end_key,
-            prefix: message.prefix,
-            limit,
-            reverse: message.reverse,
-            keys_only: message.keys_only,
-            consistency: message.consistency,
-            filter: message.filter,
-            fields: message.fields,
-        };
-        let scan = match call.client() {
-            Ok(client) => Box::new(raw::Scan::new(Cow::Owned(client), request)),
-            Err(error) => return ResultStream::failed(error),
-        };
+        let range = Range { call, message, limit };
+        let scan = Box::new(RunningScan { range, ready: VecDeque::new(), last_read: None });
         ResultStream::unfold(scan, |mut scan| async move {
-            Ok(scan.next().await?.map(|item| (Entry::from_scan(item), scan)))
+            Ok(scan.next().await?.map(|entry| (entry, scan)))
         })
+    }
+}
+
+/// The state of a [`Scan`] between two entries.
+struct RunningScan {
+    range: Range,
+    ready: VecDeque<Entry>,
+    /// The time at which the last page arrived.
+    last_read: Option<Instant>,
+}
+
+impl RunningScan {
+    async fn next(&mut self) -> Result<Option<Entry>> {
+        let last_read = match self.last_read {
+            Some(time) => time,
+            None => self.start().await?,
+        };
+
+        let is_snapshot = self.range.message.consistency() == pb::Consistency::Snapshot;
+        if is_snapshot
+            && self.range.has_more()
+            && !self.ready.is_empty()
+            && last_read.elapsed() >= RENEW_AFTER
+        {
+            self.read(Some(1)).await?;
+        }
+        while self.ready.is_empty() && self.range.has_more() {
+            self.read(None).await?;
+        }
+        Ok(self.ready.pop_front())
+    }
+
+    /// Reads the first page. Only a scan with further pages takes a snapshot, which can pause writes.
+    async fn start(&mut self) -> Result<Instant> {
+        let unread = self.range.clone();
+        let arrived = self.read(None).await?;
+        let is_linearizable = matches!(
+            unread.message.consistency(),
+            pb::Consistency::Unspecified | pb::Consistency::Linearizable
+        );
+        if !is_linearizable || !self.range.has_more() {
+            return Ok(arrived);
+        }
+
+        self.ready.clear();
+        self.range = unread;
+        self.range.message.set_consistency(pb::Consistency::Snapshot);
+        self.read(None).await
+    }
+
+    /// Appends the next page to `ready`, and returns the time at which it arrived.
+    async fn read(&mut self, size: Option<u32>) -> Result<Instant> {
+        self.ready.extend(self.range.next_page(size, entries_of).await?);
+        Ok(*self.last_read.insert(Instant::now()))
     }
 }
 

@@ -265,9 +265,10 @@ impl Client {
         })
     }
 
-    /// Streams a range. Resumes a broken stream after its last item.
+    /// Streams a range. With an explicit consistency other than `Snapshot`, resumes a broken stream after
+    /// its last item.
     pub fn scan(&self, request: ScanRequest) -> Scan<'_> {
-        Scan::new(Cow::Borrowed(self), request)
+        Scan::new(self, request)
     }
 
     /// Watches keys. Reopens a broken stream from the last resume token, and fails after ten

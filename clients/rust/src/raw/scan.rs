@@ -2,10 +2,9 @@
 //!
 //! A stream ends early when its node stops or its connection reaches the maximum age. The client
 //! then reopens the stream at any endpoint, from the last key received. Keys are sorted, so none is
-//! skipped or repeated. A snapshot scan cannot be resumed, because the snapshot is released with
-//! its stream.
+//! skipped or repeated. The rest comes from a later state, so a scan with the default or the snapshot
+//! consistency fails instead.
 
-use std::borrow::Cow;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ const ELASTIC_SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// An open scan.
 pub struct Scan<'a> {
-    client: Cow<'a, Client>,
+    client: &'a Client,
     request: ScanRequest,
     stream: Option<Stream<ScanResponse>>,
     /// The last key received.
@@ -36,7 +35,7 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    pub(crate) fn new(client: Cow<'a, Client>, request: ScanRequest) -> Self {
+    pub(crate) fn new(client: &'a Client, request: ScanRequest) -> Self {
         let limits = client.attempt_limits();
         Self { client, request, limits, stream: None, last: None, waits: Backoff::default() }
     }
@@ -51,7 +50,7 @@ impl<'a> Scan<'a> {
 
         for attempt in 0..attempts {
             let target = self.client.current_endpoint();
-            let client = self.client.clone();
+            let client = self.client;
             let mut deadline = Instant::now() + self.limits[attempt];
             let item = client.until_stalled(&mut deadline, pin!(self.next_with_retries())).await;
             if let Some(item) = item {
@@ -68,7 +67,9 @@ impl<'a> Scan<'a> {
     }
 
     fn is_resumable(&self) -> bool {
-        self.last.is_none() || self.request.consistency != i32::from(Consistency::Snapshot)
+        let is_one_state =
+            matches!(self.request.consistency(), Consistency::Unspecified | Consistency::Snapshot);
+        self.last.is_none() || !is_one_state
     }
 
     /// Waits for the next item, and reopens a broken stream. Cancel safe.
@@ -109,7 +110,7 @@ impl<'a> Scan<'a> {
         let is_filtered = !self.request.filter.is_empty();
         if is_filtered {
             // Silence is normal for this stream, so a short call finds an endpoint that responds.
-            let client = &*self.client;
+            let client = self.client;
             client.with_failover(|| client.read_ring_once()).await?;
         }
 

@@ -98,7 +98,7 @@ async fn first_filtered_scan_skips_a_frozen_endpoint() -> Result<()> {
 async fn scan_resumes_on_the_next_endpoint() -> Result<()> {
     let (direct, prefix) = setup();
     let keys: Vec<_> = (10..30).map(|number| format!("{prefix}{number}")).collect();
-    // The data exceeds the flow control window, so the endpoint freezes within the scan.
+    // The data exceeds a page, so the endpoint freezes within the scan.
     try_join_all(keys.iter().map(|key| direct.put_raw(key, vec![0; 400_000]).into_future()))
         .await?;
 

@@ -18,7 +18,7 @@ fn value(change: &Change) -> Result<u32> {
 async fn scans_resume_without_gaps_or_duplicates() -> Result<()> {
     let ((client, prefix), proxy) = (setup(), Proxy::start().await);
     let keys: Vec<_> = (10..70).map(|number| format!("{prefix}{number}")).collect();
-    // The data exceeds the flow control window, so the connection breaks within the scan.
+    // The data exceeds a page, so the connection breaks within the scan.
     try_join_all(keys.iter().map(|key| client.put_raw(key, vec![0; 400_000]).into_future()))
         .await?;
     for level in [Consistency::Linearizable, Consistency::Snapshot] {
@@ -30,6 +30,31 @@ async fn scans_resume_without_gaps_or_duplicates() -> Result<()> {
         assert_eq!(rest, keys[1..55]);
         assert!(proxy.connections() > connections);
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn slowly_consumed_scan_reads_and_renews_one_snapshot() -> Result<()> {
+    let ((client, prefix), proxy) = (setup(), Proxy::start().await);
+    let keys: Vec<_> = (0..1_002).map(|number| format!("{prefix}{number:04}")).collect();
+    for keys in keys.chunks(1_000) {
+        client.batch_put(keys.iter().map(|key| (key, 1))).await?;
+    }
+    let mut scan = proxy.client.scan().prefix(&prefix).stream();
+    next(&mut scan).await;
+    client.put(&keys[1_000], &2).await?;
+
+    // The second entry is buffered, so only the renewal can open another connection.
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(20)).await;
+    tokio::time::resume();
+    let connections = proxy.connections();
+    proxy.set(Mode::Forward);
+    next(&mut scan).await;
+    assert!(proxy.connections() > connections);
+
+    let rest: Vec<(String, u32)> = scan.json().try_collect().await?;
+    assert_eq!(rest, keys[2..].iter().map(|key| (key.clone(), 1)).collect::<Vec<_>>());
     Ok(())
 }
 
