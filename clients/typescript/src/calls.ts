@@ -185,13 +185,21 @@ export class Calls {
     if (this.#closed) {
       return;
     }
-    const wake = new AbortController();
-    const end = (): void => wake.abort();
-    const forget = this.onClose(end);
-    signal?.addEventListener("abort", end);
-    await this.clock.sleep(ms, wake.signal).catch(() => undefined);
-    signal?.removeEventListener("abort", end);
-    forget();
+    await this.abortable(signal, (wake) => this.clock.sleep(ms, wake).catch(() => undefined));
+  }
+
+  /** Runs `work` with a signal that fires when `signal` does, or when the client is closed. */
+  async abortable<T>(signal: AbortSignal | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const controller = new AbortController();
+    const abort = (): void => controller.abort();
+    const forget = this.onClose(abort);
+    signal?.addEventListener("abort", abort);
+    try {
+      return await work(controller.signal);
+    } finally {
+      signal?.removeEventListener("abort", abort);
+      forget();
+    }
   }
 
   /** Throws when the caller has cancelled or the client is closed. */

@@ -484,18 +484,12 @@ export abstract class BaseClient {
   ): Pager<T> {
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...query });
     const route = readRoute(lowerBound(options), options);
-    return this.#pager(options, request, itemsOf, async () => {
-      // Abort the page when the client is closed, because a browser's channel has no connection to close.
-      const closing = new AbortController();
-      const signal = options.signal ? AbortSignal.any([options.signal, closing.signal]) : closing.signal;
-      const forget = this.#calls.onClose(() => closing.abort());
-      try {
-        const page = { signal: options.signal, headers: options.headers, timeoutMs: timeoutMs() };
-        return await this.#calls.run(false, page, (stub, call) => stub.range(request, { ...call, signal }), route);
-      } finally {
-        forget();
-      }
-    });
+    // Abort the page when the client is closed, because a browser's channel has no connection to close.
+    const fetch = (signal: AbortSignal) => {
+      const page = { signal: options.signal, headers: options.headers, timeoutMs: timeoutMs() };
+      return this.#calls.run(false, page, (stub, call) => stub.range(request, { ...call, signal }), route);
+    };
+    return this.#pager(options, request, itemsOf, () => this.#calls.abortable(options.signal, fetch));
   }
 
   /** Returns a pager that sets the limit and the token of `request` before `fetch` sends it. */
