@@ -69,6 +69,15 @@ fn read_that_ignores_concurrent_transactions_is_found() {
 
 #[test]
 #[ignore = "long"]
+fn torn_transactions_in_scans_and_watches_are_found() {
+    let run = |seed| run_with(seed, Full, workloads::of_ledger);
+    assert_found_by(Bug::JobWithoutSnapshot, run, 0, &["in a default Scan"]);
+    assert_found_by(Bug::TornTxnInWatch, run, 0, &["at a watch token"]);
+    assert_found_by(Bug::TornWatchStart, run, 0, &["in a watch from now"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn timeout_that_is_reported_as_a_rejection_is_found() {
     let run = |seed| run_with(seed, Full, workloads::of_atomicity);
     assert_found_by(Bug::TimeoutAsRejection, run, 2, &["was rejected, but applied"]);

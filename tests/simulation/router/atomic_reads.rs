@@ -29,7 +29,8 @@ async fn during_writes<T>(nodes: &Nodes, keys: &[Key], reads: impl Future<Output
     let router = nodes.router(0);
     let put = async |number: u64| {
         let entries = keys.iter().map(|key| (key.clone(), json(&number.to_string()))).collect();
-        let stored = router.put_all(entries, None, None, within(PATIENCE)).expect("there is room");
+        let stored =
+            router.put_all(entries, None, None, within(PATIENCE)).expect("the write is admitted");
         stored.await.expect("the write does not starve");
         sleep(Duration::from_millis(20)).await;
     };
@@ -156,6 +157,33 @@ fn transactions_beyond_the_keys_of_a_response_do_not_repeat_its_read() {
             }
         };
         during_writes(&nodes, &hot, reads).await;
+        nodes.end().await;
+    });
+}
+
+#[test]
+fn held_snapshot_outlasts_the_idle_limit_until_it_is_dropped() {
+    simulate(0, async || {
+        let nodes = Nodes::start(wide(), 0).await;
+        let keys = nodes.one_each("k").await;
+        let router = nodes.router(0);
+        let query = Query::new("", "", "k/", Direction::Forward, false).expect("a range");
+        let read = async |id| {
+            let limits = PageLimits { items: 100, bytes: 1 << 20 };
+            let page =
+                router.snapshots().page_of_snapshot(id, query.clone(), limits, within(PATIENCE));
+            page.await.map(|page| page.items.len()).map_err(|error| error.reason())
+        };
+
+        let mut held = router.snapshots().hold(&query, within(PATIENCE)).await.expect("a snapshot");
+        let id = held.id();
+        held.extend();
+        sleep(Duration::from_mins(3)).await;
+        assert_eq!(read(id).await, Ok(keys.len()));
+
+        drop(held);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(read(id).await, Err(Reason::SnapshotGone));
         nodes.end().await;
     });
 }

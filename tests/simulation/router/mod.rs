@@ -76,6 +76,7 @@ mod txn_scenarios;
 mod watch;
 mod watch_mirror;
 mod watch_switches;
+mod watch_txns;
 
 use std::sync::Arc;
 use std::time::Duration;

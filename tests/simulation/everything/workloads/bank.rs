@@ -1,5 +1,6 @@
 //! Transfers money between accounts with the `add` operation. The balances must sum to zero
 //! whenever they are read: within a transfer, and in every BatchGet, page, total, snapshot and backup.
+//! `ledger.rs` checks scans and watches.
 
 use futures::future::try_join_all;
 use kvstore_core::cluster::Capability;
@@ -22,7 +23,7 @@ const WRITERS: u32 = 2;
 
 pub(super) struct Bank;
 
-fn check_sum(balances: impl Iterator<Item = i64>) -> Check {
+pub(super) fn check_sum(balances: impl Iterator<Item = i64>) -> Check {
     let balances: Vec<_> = balances.collect();
     match balances.iter().sum::<i64>() {
         0 => Ok(()),

@@ -25,6 +25,7 @@ mod key_groups;
 mod key_history;
 mod leader_moves;
 mod leases;
+mod ledger;
 mod lists;
 mod logouts;
 mod metadata;
@@ -118,6 +119,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(activity::Activity));
         workloads.push(Box::new(pipelines::Pipelines));
         workloads.push(Box::new(logouts::Logouts::default()));
+        workloads.push(Box::new(ledger::Ledger::new(3_000)));
     }
     workloads
 }
@@ -197,6 +199,11 @@ pub(super) fn of_causality() -> Vec<Box<dyn Workload>> {
 /// Like [`of_leases`], for atomic reads and the outcomes of batches.
 pub(super) fn of_atomicity() -> Vec<Box<dyn Workload>> {
     vec![Box::new(bank::Bank), Box::new(batches::Batches::default())]
+}
+
+/// Like [`of_leases`], for whole transactions in scans and watches.
+pub(super) fn of_ledger() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(ledger::Ledger::new(300))]
 }
 
 /// Like [`of_leases`], for expiry.
