@@ -9,7 +9,7 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::Request;
 use kvstore_net::proto::admin::CompactRequest;
-use kvstore_net::proto::v1::{PutRequest, ScanRequest};
+use kvstore_net::proto::v1::{Consistency, PutRequest, ScanRequest};
 use kvstore_net::{Client, Endpoint};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -216,7 +216,7 @@ async fn pass(client: TcpStream, server: TcpStream, mut left: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scan_resumes_after_a_broken_connection() {
+async fn scan_resumes_after_a_broken_connection_only_on_request() {
     let node = TestNode::start().await;
     let mut client = node.client().await;
     let keys: Vec<String> = (0..300).map(|number| format!("k{number:03}")).collect();
@@ -230,7 +230,8 @@ async fn scan_resumes_after_a_broken_connection() {
     {
         let (endpoint, connections) = breaking(target.clone(), 100_000).await;
         let client = Client::new([endpoint], WAIT_TIMEOUT);
-        let request = ScanRequest { reverse, limit, ..ScanRequest::default() };
+        let consistency = Consistency::Linearizable.into();
+        let request = ScanRequest { reverse, limit, consistency, ..ScanRequest::default() };
         let mut scan = client.scan(request);
         let mut found = Vec::new();
         while let Some(item) = scan.next().await.expect("the scan resumes") {
@@ -241,5 +242,13 @@ async fn scan_resumes_after_a_broken_connection() {
         }
         assert_eq!(found, wanted, "reverse: {reverse}");
         assert_eq!(connections.load(Ordering::SeqCst), 2, "the first one broke");
+    }
+
+    // By default a scan fails, because its rest would come from a later state.
+    let (endpoint, _) = breaking(target, 100_000).await;
+    let client = Client::new([endpoint], WAIT_TIMEOUT);
+    let mut scan = client.scan(ScanRequest::default());
+    while let Ok(item) = scan.next().await {
+        assert!(item.is_some(), "the scan has resumed");
     }
 }
