@@ -149,7 +149,8 @@ def test_exceeding_a_bound_is_final(run: Driver, serve: Serve, option: str, allo
     cache = run(kv.cache("", **{option: allowed}))
     feed.send("c", "t2")
     with pytest.raises(KvError, match=f"CACHE_TOO_LARGE.*{option} of at least {needed}, but it is {allowed}"):
-        until(lambda: len(cache) != 2)
+        # A reader can see all three keys just before the cache fails.
+        until(lambda: len(cache) < 2)
     until(feed.ended.is_set)
 
 
