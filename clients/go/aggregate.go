@@ -46,7 +46,7 @@ func WithGroupBy(pointer string) Option {
 
 // Aggregate counts the selected documents, and totals the parts at up to eight JSON Pointers. Without [WithGroupBy],
 // it returns exactly one group.
-// Options: those of Count, [WithGroupBy], [WithMembership], [WithIgnoreCase], [WithAsTime] and [WithIndex].
+// Options: those of Count, [WithGroupBy], [WithIgnoreCase], [WithAsTime] and [WithIndex].
 func (c *Client) Aggregate(ctx context.Context, fields []string, given ...Option) ([]*AggregateGroup, error) {
 	o, err := rangeOptions(callAggregate, given)
 	if err = cmp.Or(err, checkText(reasonInvalidPointer, "the pointer", fields...)); err != nil {

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -29,23 +30,22 @@ func WithOnChange(callback func(*Cache, CacheChange) error) Option {
 	return option("WithOnChange", callCache, func(o *options) { o.onChange = callback })
 }
 
-// WithValidation ignores each value that [AsStrict] cannot decode as a T, and passes the [ErrDecode] to onInvalid. The
-// key keeps its last valid entry, if it had one. For Cache.
+// WithValidation gives the cache the type T, so that it ignores each value that [As] cannot decode as a T. The key keeps
+// its last valid entry, if it had one. The cache passes the [ErrDecode] to onInvalid, or logs it if that is nil. For Cache.
 func WithValidation[T any](onInvalid func(error)) Option {
-	return Option{"WithValidation", callCache, func(o *options) error {
-		if onInvalid == nil {
-			return invalid(reasonInvalidOption, "WithValidation needs a function that receives the errors")
-		}
+	if onInvalid == nil {
+		onInvalid = func(err error) { slog.Warn("kvstore: the cache ignores an invalid value", "error", err) }
+	}
 
+	return option("WithValidation", callCache, func(o *options) {
 		o.accepts = func(entry *Entry) bool {
-			_, err := AsStrict[T](entry, nil)
+			_, err := decodeAs[T](entry)
 			if err != nil {
 				onInvalid(err)
 			}
 			return err == nil
 		}
-		return nil
-	}}
+	})
 }
 
 // validated returns change, or else a put of the key's last valid entry, or else nil.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -206,5 +207,16 @@ func TestCacheAppliesAllChangesUpToATokenBeforeItCallsBack(t *testing.T) {
 	feed.steps <- message("a-3 c=4", "t2")
 	if calls := <-seen + <-seen + <-seen; calls != "b[b c]a[b c]c[b c]" {
 		t.Fatal(calls)
+	}
+}
+
+func TestTypedCacheWithoutACallbackLogsAnInvalidValue(t *testing.T) {
+	defer log.SetOutput(log.Writer())
+	var logged strings.Builder
+	log.SetOutput(&logged)
+
+	cache := newWatchFeed(t, message("a=1", "t1")).cache(t, "", WithValidation[string](nil))
+	if keys := cachedKeys(cache); keys != "[]" || !strings.Contains(logged.String(), "ignores an invalid value") {
+		t.Fatal(keys, logged.String())
 	}
 }

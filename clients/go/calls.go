@@ -6,7 +6,8 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Put stores value, which can be anything that encoding/json can marshal without loss, and returns the key's new version.
+// Put stores value as encoding/json encodes it, and returns the key's new version. A value that would not be stored
+// whole, such as a struct with an unexported field that is set, is an [ErrInvalidArgument].
 // Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfUnchanged], [WithIfVersion], [WithIfExists], [WithRequestID],
 // [WithComment].
 func (c *Client) Put(ctx context.Context, key string, value any, options ...Option) (uint64, error) {

@@ -156,3 +156,16 @@ func TestTransactionCommitsTheWritesOfAwaitedGoroutines(t *testing.T) {
 		t.Fatal(stored, err)
 	}
 }
+
+func TestTransactAddsToSeveralFields(t *testing.T) {
+	ctx, client, key := serveKey(t)
+	err := client.Transact(ctx, func(tx *kvstore.Transaction) error {
+		tx.Add(key, 2, kvstore.WithPointer("/a"))
+		tx.Add(key, 3, kvstore.WithPointer("/b"))
+		tx.Add(key, 4, kvstore.WithPointer("/a"))
+		return nil
+	})
+	if err != nil || succeeds(client.Get(ctx, key))(t).Text != `{"a":6,"b":3}` {
+		t.Fatal(err)
+	}
+}

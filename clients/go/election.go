@@ -31,6 +31,7 @@ func (e *Election) Campaign(ctx context.Context, value any, options ...Option) (
 	if err != nil {
 		return nil, err
 	}
+	lock.isLeadership = true
 	return &Leadership{lock}, nil
 }
 
@@ -42,12 +43,14 @@ func (e *Election) Leader(ctx context.Context) (*Entry, error) { return e.client
 func (e *Election) Observe(ctx context.Context) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		first, previous := true, uint64(0)
-		for leader, err := range e.client.watchKey(ctx, e.name) {
-			version := uint64(0)
-			if leader != nil {
-				version = leader.Version
+		for change, err := range e.client.watchKey(ctx, e.name) {
+			if err != nil {
+				yield(nil, err)
+				return
 			}
-			if (first || version != previous || err != nil) && !yield(leader, err) {
+
+			version := versionOf(change.Entry)
+			if (first || version != previous) && !yield(change.Entry, nil) {
 				return
 			}
 			first, previous = false, version
@@ -55,11 +58,11 @@ func (e *Election) Observe(ctx context.Context) iter.Seq2[*Entry, error] {
 	}
 }
 
-// watchKey yields a key's entry, or nil for a missing key: at the start, after each change and after each reset.
-func (c *Client) watchKey(ctx context.Context, key string) iter.Seq2[*Entry, error] {
-	return func(yield func(*Entry, error) bool) {
+// watchKey yields a key's state: at the start, after each change and after each reset. The entry of a missing key is nil.
+func (c *Client) watchKey(ctx context.Context, key string, options ...Option) iter.Seq2[*Change, error] {
+	return func(yield func(*Change, error) bool) {
 		known := false
-		for change, err := range c.Watch(ctx, WithKeys(key), WithState(), WithProgress()) {
+		for change, err := range c.Watch(ctx, append(options, WithKeys(key), WithState(), WithProgress())...) {
 			switch {
 			case err != nil:
 				yield(nil, err)
@@ -69,7 +72,7 @@ func (c *Client) watchKey(ctx context.Context, key string) iter.Seq2[*Entry, err
 			case change.Kind != ChangeProgress || !known:
 				// Progress without an earlier change means that the complete state lacks the key.
 				known = true
-				if !yield(change.Entry, nil) {
+				if !yield(change, nil) {
 					return
 				}
 			}

@@ -1,9 +1,9 @@
 package kvstore
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
+	"reflect"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -26,14 +26,76 @@ type Entry struct {
 	Raw []byte
 	// Lease is the lease to which the key is attached, or 0.
 	Lease LeaseID
+
+	// The *typedRead of the latest decoding. It is atomic because goroutines may share an entry.
+	reads atomic.Value
 }
 
-// JSON decodes the stored JSON into target, like json.Unmarshal. [As] does the same, and its errors name the key.
+// typedRead is an immutable list of the types as which an entry has been decoded, with the latest first.
+type typedRead struct {
+	decodedAs *jsonType
+	earlier   *typedRead
+}
+
+// JSON decodes the stored JSON into target, with the rules of [As], whose errors also name the key.
 func (e *Entry) JSON(target any) error {
+	if err := e.decode(target); err != nil {
+		return err
+	}
+
+	// The decoder follows a pointer that an interface already holds.
+	value := reflect.ValueOf(target).Elem()
+	if value.Kind() == reflect.Interface && value.Elem().Kind() == reflect.Pointer {
+		value = value.Elem()
+	}
+	e.rememberRead(jsonTypeOf(value.Type()))
+	return nil
+}
+
+func (e *Entry) decode(target any) error {
 	if e.Text == "" {
 		return fmt.Errorf("kvstore: %q has no JSON text: it was stored as raw bytes or read with WithKeysOnly", e.Key)
 	}
-	return json.Unmarshal([]byte(e.Text), target)
+	return unmarshal(e.Text, target)
+}
+
+func (e *Entry) rememberRead(t *jsonType) {
+	for {
+		current := e.reads.Load()
+		latest, _ := current.(*typedRead)
+		for read := latest; read != nil; read = read.earlier {
+			if read.decodedAs == t {
+				return
+			}
+		}
+		if e.reads.CompareAndSwap(current, &typedRead{t, latest}) {
+			return
+		}
+	}
+}
+
+// typeOfRead returns the type through which an update with a value of the type written merges: that type if the entry
+// has been decoded as it, or else the type of the latest typed read. It returns nil if no read has dropped anything.
+func (e *Entry) typeOfRead(written *jsonType) (latest *jsonType) {
+	for read, _ := e.reads.Load().(*typedRead); read != nil; read = read.earlier {
+		t := read.decodedAs
+		switch {
+		case t.isUntyped() && (t == written || t.Kind() == reflect.Interface && written != nil && written.isUntyped()):
+			return nil
+		case t == written:
+			return t
+		case latest == nil && !t.isUntyped():
+			latest = t
+		}
+	}
+	return latest
+}
+
+// inheritReads makes e count as decoded in the same ways as other, which may be nil.
+func (e *Entry) inheritReads(other *Entry) {
+	if other != nil && other.reads.Load() != nil {
+		e.reads.Store(other.reads.Load())
+	}
 }
 
 // stored is the interface shared by GetResponse, Item and KeyVersion.
@@ -62,19 +124,6 @@ func entriesOf(items []*pb.Item) []*Entry {
 		entries[i] = entryOf(item)
 	}
 	return entries
-}
-
-// encode returns the JSON text of value. Unlike json.Marshal, it does not escape <, > and & for HTML.
-func encode(value any) (string, error) {
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(value); err != nil {
-		return "", invalid(reasonInvalidJSON, "the value cannot be written as JSON: %v", err)
-	}
-
-	encoded := string(bytes.TrimSuffix(text.Bytes(), []byte("\n")))
-	return encoded, checkLossless(value, encoded)
 }
 
 // checkText rejects invalid UTF-8 up front, because grpc would fail with an error that looks like a broken

@@ -18,7 +18,8 @@ var (
 	// ErrInvalidArgument means that the request is invalid. Retrying it cannot succeed.
 	ErrInvalidArgument = errors.New("kvstore: invalid argument")
 	// ErrVersionMismatch means that [WithIfUnchanged] or [WithIfVersion] failed, or that [Client.Transact] kept
-	// conflicting with other writers until its deadline. Nothing was written.
+	// conflicting with other writers until its deadline, in which case Metadata["key"] is the most contended key.
+	// Nothing was written.
 	ErrVersionMismatch = errors.New("kvstore: version mismatch")
 	// ErrKeyNotFound means that a key that a write requires, or the version of a rollback, does not exist.
 	ErrKeyNotFound = errors.New("kvstore: key not found")
@@ -26,6 +27,8 @@ var (
 	ErrFieldNotFound = errors.New("kvstore: field not found")
 	// ErrLeaseNotFound means that the lease has ended or never existed.
 	ErrLeaseNotFound = errors.New("kvstore: lease not found")
+	// ErrLockLost means that a lock did not last, so another holder may have run. Metadata["key"] is the lock's name.
+	ErrLockLost = errors.New("kvstore: lock lost")
 	// ErrPatchFailed means that a patch does not apply to the document. Nothing was written.
 	ErrPatchFailed = errors.New("kvstore: patch failed")
 	// ErrUnsupported means that the node, or a proxy in front of it, does not implement the call. The request was not applied.
@@ -75,6 +78,7 @@ const (
 	reasonInvalidVersion     = "INVALID_VERSION"
 	reasonKeyNotFound        = "KEY_NOT_FOUND"
 	reasonLeaseNotFound      = "LEASE_NOT_FOUND"
+	reasonLockLost           = "LOCK_LOST"
 	reasonOutcomeUnknown     = "OUTCOME_UNKNOWN"
 	reasonPatchFailed        = "PATCH_FAILED"
 	reasonQuota              = "QUOTA"
@@ -137,6 +141,8 @@ func (e *Error) Is(target error) bool {
 		return e.Reason == reasonFieldNotFound
 	case ErrLeaseNotFound:
 		return e.Reason == reasonLeaseNotFound
+	case ErrLockLost:
+		return e.Reason == reasonLockLost
 	case ErrPatchFailed:
 		return e.Reason == reasonPatchFailed
 	case ErrUnsupported:

@@ -220,7 +220,7 @@ func refusalWithRetry(code codes.Code, reason string, after time.Duration) error
 
 var sentinels = []error{ErrInvalidArgument, ErrVersionMismatch, ErrOverloaded, ErrUnavailable, ErrOutcomeUnknown, ErrCorruption, ErrClosed,
 	ErrUnauthenticated, ErrPermissionDenied, ErrKeyNotFound, ErrFieldNotFound, ErrLeaseNotFound, ErrPatchFailed, ErrUnsupported,
-	ErrQuotaExceeded}
+	ErrQuotaExceeded, ErrLockLost, ErrDecode}
 
 // mustBe checks that err is an *Error that matches want and no other sentinel. If want is nil, no sentinel may match.
 func mustBe(t *testing.T, err, want error) *Error {

@@ -10,9 +10,9 @@ import (
 //
 //	kvstore.Field("/age").GreaterOrEqual(18)
 //
-// Operands are encoded as JSON; use json.RawMessage for encoded text. Numbers compare exactly as decimals, and strings by
-// code point. Only two numbers or two strings have an order. A missing part, a missing key and a raw value fail every
-// test except Absent.
+// Operands are encoded as JSON; use json.RawMessage for encoded text. Numbers compare exactly as decimals, two RFC 3339
+// times (such as a time.Time) as instants, and other strings by code point. Only two numbers or two strings have an
+// order. A missing part, a missing key and a raw value fail every test except Absent.
 type Field string
 
 // FieldTest is a test of one part of a document, for [WithFilter] and [Matches].
@@ -73,7 +73,7 @@ func (f Field) test(message *pb.FieldTest, err error) FieldTest {
 }
 
 func operand(value any) (string, error) {
-	text, err := encode(value)
+	text, err := encodePartial(value)
 	return text, cmp.Or(err, checkText(reasonInvalidJSON, "the operand", text))
 }
 

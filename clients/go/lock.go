@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -24,14 +26,18 @@ const (
 
 // Lock is a held distributed lock: a key that is attached to a lease of its own. It is safe for concurrent use.
 //
-// A paused process can lose a lock without noticing, so protect writes with [Lock.Guard] or [Lock.Token].
+// A paused process can lose a lock without noticing, so protect writes with [Lock.Transact] or [Lock.Token].
 type Lock struct {
 	name  string
 	token uint64
 	lease *LeaseHandle
+	// A leader usually works until it loses the lock, so that is no error for Hold.
+	isLeadership bool
 
 	releasing  sync.Once
+	isReleased atomic.Bool // a release has begun
 	releaseErr error
+	wasLost    bool // the lock had ended before its release
 }
 
 // WithHolder sets the value of the lock's key, which describes the holder. The default is null. For Lock and TryLock.
@@ -40,9 +46,9 @@ func WithHolder(value any) Option {
 }
 
 // Lock acquires the lock whose key is name. It watches the key until the lock is free or ctx ends, even through an
-// outage; [Config.Timeout] does not limit the wait. The lock outlives ctx, and the caller must release it. Locks are
-// not reentrant, and waiters are not served in order. Options: [WithHolder], [WithTTL] (by default, ten of the
-// cluster's election timeouts, and at least 10 s).
+// outage; [Config.Timeout] does not limit the wait. The lock outlives ctx, and the caller must release it, with
+// [Lock.Hold] or [Lock.Release]. Locks are not reentrant, and waiters are not served in order.
+// Options: [WithHolder], [WithTTL] (by default, ten of the cluster's election timeouts, and at least 10 s).
 func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	o, err := single(callLock, name, options)
 	if err != nil {
@@ -74,14 +80,66 @@ func (l *Lock) Guard() Condition { return HasVersion(l.name, l.token) }
 // or overwriting the key fails the guard but signals no loss, so revoke the lease to evict a holder.
 func (l *Lock) Lease() *LeaseHandle { return l.lease }
 
+// Transact is like [Client.Transact], but commits only while the lock is held, and checks the lock even if function
+// only reads. If the lock is gone, nothing is written, and the error is [ErrLockLost].
+func (l *Lock) Transact(ctx context.Context, function func(*Transaction) error) error {
+	return l.lease.client.transact(ctx, l, function)
+}
+
+// Hold runs function, and then releases the lock. It returns [ErrLockLost] if the lock did not last until then, because
+// another holder may have run. The function's context is cancelled when the lock is lost, with that error as its cause.
+//
+// The function's own error takes precedence, but also matches ErrLockLost if it results from that cancellation. A
+// function that has called [Lock.Release] ends normally, and so does that of a [Leadership].
+func (l *Lock) Hold(ctx context.Context, function func(ctx context.Context) error) error {
+	defer l.Release()
+	if l.lease.Err() != nil {
+		return l.lostError("the function was not run")
+	}
+
+	const consequence = "another holder may have run"
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(l.lease.ctx, func() {
+		if !l.isReleased.Load() {
+			cancel(l.lostError(consequence))
+		}
+	})()
+
+	err := function(ctx)
+	if cause := context.Cause(ctx); errors.Is(err, context.Canceled) && errors.Is(cause, ErrLockLost) {
+		return fmt.Errorf("%w: %w", cause, err)
+	}
+	if err != nil || l.isReleased.Load() {
+		return err
+	}
+
+	if err = l.Release(); l.wasLost && !l.isLeadership {
+		return l.lostError(consequence)
+	}
+	return err
+}
+
+func (l *Lock) lostError(consequence string) error {
+	return &Error{
+		Code: codes.Aborted, Reason: reasonLockLost, Metadata: map[string]string{"key": l.name},
+		Message: fmt.Sprintf("the lock %q is no longer held; %s", l.name, consequence),
+	}
+}
+
 // Release frees the lock and revokes its lease. A lock that was already lost is not an error. After an error, the lock
 // expires on its own. Further calls return the first result.
 func (l *Lock) Release() error {
 	l.releasing.Do(func() {
+		isLossSignalled := l.lease.Err() != nil
+		l.isReleased.Store(true)
 		l.lease.lose(closed("the lock's lease"))
-		// The revocation also removes the key, but a delete wakes the waiters sooner.
+
+		// The revocation also removes the key, but a delete wakes the waiters sooner, and shows whether the lock has lasted.
 		_, err := l.lease.client.Delete(context.WithoutCancel(l.lease.ctx), l.name, WithIfVersion(l.token))
-		if l.lease.Close() != nil && !errors.Is(err, ErrVersionMismatch) {
+		isGone := errors.Is(err, ErrVersionMismatch)
+		l.wasLost = isGone || err != nil && isLossSignalled
+		if l.lease.Close() != nil && !isGone {
 			l.releaseErr = err
 		}
 	})
@@ -93,11 +151,11 @@ func (l *Lock) Release() error {
 func (l *Lock) watchRevocation() {
 	ctx := l.lease.ctx
 	for sleep(ctx, holderWatchDelay); ctx.Err() == nil; sleep(ctx, waitMax) {
-		for holder, err := range l.lease.client.watchKey(ctx, l.name) {
+		for change, err := range l.lease.client.watchKey(ctx, l.name) {
 			if err != nil && !isTransient(err) {
 				return
 			}
-			if err == nil && (holder == nil || holder.Version != l.token) {
+			if err == nil && versionOf(change.Entry) != l.token {
 				l.lease.renewEarly()
 			}
 		}
@@ -116,6 +174,7 @@ type acquisition struct {
 	timeouts  int       // attempts that timed out before the first grant
 	abandoned []LeaseID // earlier leases of this call that could not be revoked
 	warned    bool
+	lostTo    uint64 // the holder's version when the last put failed, or 0
 }
 
 func (c *Client) acquire(ctx context.Context, name string, o options, wait bool) (*Lock, error) {
@@ -212,7 +271,12 @@ func (a *acquisition) grant(ctx context.Context) (*LeaseHandle, error) {
 func (a *acquisition) put(ctx context.Context, lease LeaseID) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.client.timeout)
 	defer cancel()
-	return a.client.PutText(ctx, a.name, a.value, WithIfVersion(0), WithLease(lease))
+
+	token, err := a.client.PutText(ctx, a.name, a.value, WithIfVersion(0), WithLease(lease))
+	if failure, ok := errors.AsType[*Error](err); ok {
+		a.lostTo, _ = strconv.ParseUint(failure.Metadata["actual"], 10, 64)
+	}
+	return token, err
 }
 
 func (a *acquisition) revoke(ctx context.Context, lease LeaseID) error {
@@ -222,12 +286,18 @@ func (a *acquisition) revoke(ctx context.Context, lease LeaseID) error {
 	return err
 }
 
-// putWhenFree repeats the put whenever a watch shows that the key is missing.
+// putWhenFree repeats the put whenever a watch shows that the key is missing. The watch stays open after a lost race,
+// because it holds the waiter's position in the node's queue.
 func (a *acquisition) putWhenFree(ctx context.Context, lease LeaseID) (uint64, error) {
-	for holder, err := range a.client.watchKey(ctx, a.name) {
-		switch {
-		case err != nil:
+	queued := option("queued", callWatch, func(o *options) { o.queued = true })
+	for change, err := range a.client.watchKey(ctx, a.name, queued) {
+		if err != nil {
 			return 0, err
+		}
+
+		switch holder := change.Entry; {
+		case change.Kind != ChangeProgress && change.Version < a.lostTo:
+			// The last put has already seen a later holder.
 		case holder == nil:
 			if token, err := a.put(ctx, lease); !errors.Is(err, ErrVersionMismatch) {
 				return token, err

@@ -10,9 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
@@ -243,4 +245,34 @@ func TestWaiterRevokesItsAbandonedLease(t *testing.T) {
 	if _, err := connectWithRing(t, server).Lock(context.Background(), "a"); err != nil || server.revoked.Load() != 1 {
 		t.Fatal(err, server.revoked.Load())
 	}
+}
+
+func TestWaiterKeepsOneQueuedWatchAndSkipsStaleReleases(t *testing.T) {
+	const put, deleted = pb.EventKind_EVENT_KIND_PUT, pb.EventKind_EVENT_KIND_DELETED
+	server := heldLock(lockEvent(deleted, 6, 0), lockEvent(put, 7, 9), lockEvent(deleted, 8, 0), lockEvent(put, 9, 9), lockEvent(put, 11, 1))
+
+	var puts, queued, closed atomic.Int32
+	holders := []string{"5", "9"}
+	server.onPut = func(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+		puts.Add(1)
+		info := &errdetails.ErrorInfo{Domain: errorDomain, Reason: reasonVersionMismatch, Metadata: map[string]string{"actual": nextScripted(&holders)}}
+		mismatch, _ := status.New(codes.Aborted, "held").WithDetails(info)
+		return nil, mismatch.Err()
+	}
+
+	watch := server.onWatch
+	server.onWatch = func(request *pb.WatchRequest, stream grpc.ServerStreamingServer[pb.WatchResponse]) error {
+		if request.Queued {
+			queued.Add(1)
+			defer closed.Add(1)
+		}
+		return watch(request, stream)
+	}
+
+	// The put after the release at version 6 loses to version 9, so the release at version 8 is stale.
+	lock, err := connectWithRing(t, server).Lock(t.Context(), "a")
+	if err != nil || lock.Token() != 11 || puts.Load() != 2 || queued.Load() != 1 {
+		t.Fatal(err, puts.Load(), queued.Load())
+	}
+	eventually(t, "the watch is closed", func() bool { return closed.Load() == 1 })
 }

@@ -4,16 +4,13 @@ package kvstore
 
 import (
 	"cmp"
-	"encoding"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"strings"
-	"sync"
 	"unicode/utf8"
-
-	"google.golang.org/protobuf/proto"
 )
+
+const excludeRemedy = `exclude it with the tag json:"-"`
 
 // loss describes the part of a value that its JSON text does not hold.
 type loss struct {
@@ -21,22 +18,47 @@ type loss struct {
 	problem string
 }
 
-// checkLossless rejects a value whose encoding, text, has lost content.
-func checkLossless(value any, text string) error {
-	// Each kind of loss leaves a mark in the text, so most values need no inspection.
-	if !strings.Contains(text, "{}") && !strings.Contains(text, `\ufffd`) && !strings.Contains(text, "\ufffd") {
-		return nil
-	}
+// within returns the loss as seen from the value that has the lossy part at path.
+func (l *loss) within(path string) *loss { return &loss{path + l.path, l.problem} }
 
-	if found := findLoss(reflect.ValueOf(value)); found != nil {
-		return invalid(reasonInvalidJSON, "the value cannot be written as JSON: value%s %s", found.path, found.problem)
-	}
-	return nil
+// lossFinder inspects one value that has been encoded.
+type lossFinder struct {
+	readsBack     bool // decode each part that has an unmarshaling method, and compare the result
+	checksStrings bool
+	// The strings and numbers that have read back equal. Such types are mostly enumerations, whose values repeat.
+	verified map[any]bool
 }
 
-// findLoss visits only what the encoder has visited. It terminates because the encoder rejects cycles.
-func findLoss(value reflect.Value) *loss {
-	if !value.IsValid() || implements[json.Marshaler](value) || implements[encoding.TextMarshaler](value) {
+// hasReplacementCharacter reports whether the encoder may have replaced invalid UTF-8 in text.
+func hasReplacementCharacter(text string) bool {
+	return strings.Contains(text, "\ufffd") || strings.Contains(text, `\ufffd`)
+}
+
+// find visits only what the encoder has visited. It terminates because the encoder rejects cycles.
+func (f *lossFinder) find(value reflect.Value) *loss {
+	for value.Kind() == reflect.Pointer || value.Kind() == reflect.Interface {
+		value = value.Elem()
+	}
+	if !value.IsValid() {
+		return nil
+	}
+	return f.findAs(jsonTypeOf(value.Type()), value)
+}
+
+// findAs is like find, for a caller that has the description of value's type.
+func (f *lossFinder) findAs(t *jsonType, value reflect.Value) *loss {
+	if !f.checksStrings && !t.mayLose() {
+		return nil
+	}
+	if value.Kind() == reflect.Pointer || value.Kind() == reflect.Interface {
+		return f.find(value)
+	}
+
+	usesMarshaler := t.hasValueMarshaler || t.hasMarshaler && value.CanAddr()
+	if t.hasUnmarshaler && f.readsBack && !t.isTrusted && usesMarshaler == t.hasMarshaler && value.CanInterface() {
+		return f.findByReadingBack(value)
+	}
+	if usesMarshaler {
 		return nil
 	}
 
@@ -45,92 +67,113 @@ func findLoss(value reflect.Value) *loss {
 		if !utf8.ValidString(value.String()) {
 			return &loss{problem: "is not UTF-8, so bytes would be replaced; use []byte or strings.ToValidUTF8"}
 		}
-	case reflect.Pointer, reflect.Interface:
-		return findLoss(value.Elem())
 	case reflect.Slice, reflect.Array:
-		return findLossInList(value)
+		return f.findInList(t, value)
 	case reflect.Map:
-		return findLossInMap(value)
+		return f.findInMap(t, value)
 	case reflect.Struct:
-		return findLossInStruct(value)
+		return cmp.Or(findHiddenState(t, value), f.findInFields(t, value))
 	}
 	return nil
 }
 
-func findLossInList(list reflect.Value) *loss {
-	if list.Type().Elem().Kind() == reflect.Uint8 {
+func (f *lossFinder) findByReadingBack(value reflect.Value) *loss {
+	isScalar := value.Kind() == reflect.String || value.CanInt() || value.CanUint()
+	if isScalar && f.verified[value.Interface()] {
+		return nil
+	}
+
+	text, err := marshalValue(value)
+	var decoded reflect.Value
+	if err == nil {
+		decoded, err = unmarshalAs(value.Type(), text)
+	}
+	if err != nil {
+		return &loss{problem: fmt.Sprintf("would not read back as a %v: %v; correct the value or the type's JSON methods", value.Type(), err)}
+	}
+	if path, differs := findDifference(value, decoded); differs {
+		return &loss{path, fmt.Sprintf("would read back changed; correct the value or the JSON methods of %v, or %s", value.Type(), excludeRemedy)}
+	}
+
+	if isScalar {
+		if f.verified == nil {
+			f.verified = map[any]bool{}
+		}
+		f.verified[value.Interface()] = true
+	}
+	return nil
+}
+
+func (f *lossFinder) findInList(t *jsonType, list reflect.Value) *loss {
+	if t.element().Type == reflect.TypeFor[byte]() {
 		return nil
 	}
 
 	for i := range list.Len() {
-		if found := findLoss(list.Index(i)); found != nil {
-			return &loss{fmt.Sprintf("[%d]%s", i, found.path), found.problem}
+		if found := f.findAs(t.element(), list.Index(i)); found != nil {
+			return found.within(fmt.Sprintf("[%d]", i))
 		}
 	}
 	return nil
 }
 
-func findLossInMap(members reflect.Value) *loss {
-	for key, member := range members.Seq2() {
-		if found := cmp.Or(findLoss(key), findLoss(member)); found != nil {
-			return &loss{fmt.Sprintf("[%#v]%s", key, found.path), found.problem}
+func (f *lossFinder) findInMap(t *jsonType, members reflect.Value) *loss {
+	keyType := jsonTypeOf(t.Key())
+	checksKeys := f.checksStrings || keyType.mayLose()
+	for member := members.MapRange(); member.Next(); {
+		found := f.findAs(t.element(), member.Value())
+		if checksKeys && found == nil {
+			found = f.findAs(keyType, member.Key())
+		}
+		if found != nil {
+			return found.within(fmt.Sprintf("[%#v]", member.Key()))
 		}
 	}
 	return nil
 }
 
-func findLossInStruct(value reflect.Value) *loss {
-	fields := jsonFieldsOf(value.Type())
-	if len(fields) == 0 && implements[error](value) {
-		return &loss{problem: "is an error, which would be stored as {}; store the result of its Error method"}
-	}
-	if len(fields) == 0 && hasState(value) {
-		remedy := `export its fields, give it a MarshalJSON method, or omit it with the tag json:"-"`
-		if pointer := reflect.New(value.Type()); implements[json.Marshaler](pointer) || implements[encoding.TextMarshaler](pointer) {
-			remedy = "use a pointer to it, because its marshaling method has a pointer receiver"
-		}
-		return &loss{problem: fmt.Sprintf("has the type %v, which would be stored as {}; %s", value.Type(), remedy)}
-	}
-
-	for _, field := range fields {
+func (f *lossFinder) findInFields(t *jsonType, value reflect.Value) *loss {
+	for i := range t.fields {
+		field := &t.fields[i]
 		// The lookup fails at a nil embedded pointer, which the encoder skips too.
 		member, err := value.FieldByIndexErr(field.index)
 		if err != nil || field.omitZero && isZero(member) {
 			continue
 		}
-		if found := findLoss(member); found != nil {
-			return &loss{"." + field.goName + found.path, found.problem}
+		if found := f.findAs(field.typeOf(), member); found != nil {
+			return found.within("." + field.goName)
 		}
 	}
 	return nil
 }
 
-// hasState reports whether value differs from the zero value, which is what {} decodes to. Locks, fields with the tag
-// json:"-" and the bookkeeping of an empty protobuf message do not count.
-func hasState(value reflect.Value) bool {
-	if isSynchronization(value.Type()) {
-		return false
-	}
-	if value.Kind() != reflect.Struct {
-		return !value.IsZero()
-	}
-	if value.CanAddr() && value.CanInterface() {
-		if message, ok := value.Addr().Interface().(proto.Message); ok {
-			return proto.Size(message) > 0
-		}
+// findHiddenState finds a struct's unexported or shadowed field that is set.
+func findHiddenState(t *jsonType, value reflect.Value) *loss {
+	if t.isOpaqueError() && (value.CanAddr() || implements[error](t.Type)) {
+		return &loss{problem: "is an error, which would be stored as {}; store the result of its Error method"}
 	}
 
-	for i := range value.NumField() {
-		if value.Type().Field(i).Tag.Get("json") != "-" && hasState(value.Field(i)) {
-			return true
+	for _, field := range t.hiddenFields {
+		member, err := value.FieldByIndexErr(field.index)
+		switch {
+		case err != nil || isEmpty(member):
+		case t.hasMarshaler:
+			return &loss{problem: fmt.Sprintf("has the type %v, whose marshaling method has a pointer receiver; use a pointer to it", t.Type)}
+		case len(t.fields) == 0:
+			return &loss{problem: fmt.Sprintf(
+				"has the type %v, which would be stored as {}; export its fields, give it a MarshalJSON method, or %s", t.Type, excludeRemedy)}
+		case field.jsonName == "":
+			return &loss{"." + field.goName, "is set but unexported, so it would not be stored; export it, or " + excludeRemedy}
+		default:
+			return &loss{"." + field.goName, fmt.Sprintf(
+				"is set, but another field has the JSON name %q, so it would not be stored; rename it, or %s", field.jsonName, excludeRemedy)}
 		}
 	}
-	return false
+	return nil
 }
 
-func isSynchronization(t reflect.Type) bool {
-	t = pointee(t)
-	return t.PkgPath() == "sync" && t != reflect.TypeFor[sync.Map]()
+func isEmpty(value reflect.Value) bool {
+	return value.IsZero() || (value.Kind() == reflect.Slice || value.Kind() == reflect.Map) && value.Len() == 0
 }
 
 // isZero reports whether the tag omitzero omits value.
@@ -152,10 +195,4 @@ func isZero(value reflect.Value) bool {
 
 	custom, ok := receiver.Interface().(interface{ IsZero() bool })
 	return ok && custom.IsZero()
-}
-
-// implements reports whether value has the methods of I. Methods with a pointer receiver need an addressable value.
-func implements[I any](value reflect.Value) bool {
-	methods := reflect.TypeFor[I]()
-	return value.Type().Implements(methods) || value.CanAddr() && value.Addr().Type().Implements(methods)
 }

@@ -1,110 +1,132 @@
 package kvstore
 
-// Detects numbers that change when they are decoded, which usually means that they became a float64.
+// Finds the numbers that a float64 would change, and decodes them exactly.
 
 import (
+	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
+	"errors"
 	"fmt"
-	"math/big"
+	"reflect"
 	"strconv"
 	"strings"
 )
 
-const (
-	// A float64 holds any integer with fewer digits.
-	roundedDigits = 16
-	// A number with a longer exponent is too expensive to expand.
-	exponentDigitsMax = 4
-)
+// A float64 holds any decimal with this many digits.
+const floatDigits = 15
 
-// checkNumbers fails if value, which was decoded from text, has another number than text does. Unless isStrict is set,
-// it checks only integers, because rounding a decimal is what a float is for.
-func checkNumbers(text string, value any, isStrict bool) error {
-	if !isStrict && !hasLongDigitRun(text) {
-		return nil
-	}
-
-	// A type that cannot be encoded cannot write a changed number back.
-	written, err := json.Marshal(value)
-	if err != nil {
-		return nil
-	}
-	if pointer, changed := findChangedNumber(withNumbers(text), withNumbers(string(written)), isStrict); changed {
-		return fmt.Errorf("the number at %q would change; decode it into an integer type or a json.Number", pointer)
-	}
-	return nil
+// decimal is a JSON number in a form that is equal for equal values.
+type decimal struct {
+	isNegative bool
+	digits     string // without leading and trailing zeros
+	exponent   int64
 }
 
-func hasLongDigitRun(text string) bool {
-	digits := 0
-	for i := 0; i < len(text) && digits < roundedDigits; i++ {
-		digits++
-		if text[i] < '0' || text[i] > '9' {
-			digits = 0
+func parseDecimal(number string) decimal {
+	mantissa, exponent := number, int64(0)
+	if at := strings.IndexAny(number, "eE"); at >= 0 {
+		var err error
+		if exponent, err = strconv.ParseInt(number[at+1:], 10, 32); err != nil {
+			return decimal{digits: number}
 		}
-	}
-	return digits == roundedDigits
-}
-
-// withNumbers decodes valid JSON, and keeps the text of its numbers.
-func withNumbers(text string) (document any) {
-	decoder := json.NewDecoder(strings.NewReader(text))
-	decoder.UseNumber()
-	_ = decoder.Decode(&document)
-	return document
-}
-
-func findChangedNumber(stored, written any, isStrict bool) (pointer string, changed bool) {
-	switch stored := stored.(type) {
-	case json.Number:
-		other, isNumber := written.(json.Number)
-		isChecked := isStrict || !strings.ContainsAny(string(stored), ".eE")
-		return "", isNumber && isChecked && !isEqualNumber(stored, other)
-	case []any:
-		elements, _ := written.([]any)
-		for i := range min(len(stored), len(elements)) {
-			if pointer, changed := findChangedNumber(stored[i], elements[i], isStrict); changed {
-				return "/" + strconv.Itoa(i) + pointer, true
-			}
-		}
-	case map[string]any:
-		members, _ := written.(map[string]any)
-		for name, member := range stored {
-			if pointer, changed := findChangedNumber(member, memberNamed(members, name), isStrict); changed {
-				return "/" + strings.NewReplacer("~", "~0", "/", "~1").Replace(name) + pointer, true
-			}
-		}
-	}
-	return "", false
-}
-
-// memberNamed prefers an exact match, and otherwise ignores case, as encoding/json does.
-func memberNamed(members map[string]any, name string) any {
-	if member, found := members[name]; found {
-		return member
+		mantissa = number[:at]
 	}
 
-	for other, member := range members {
-		if strings.EqualFold(other, name) {
-			return member
-		}
+	mantissa, isNegative := strings.CutPrefix(mantissa, "-")
+	whole, fraction, _ := strings.Cut(mantissa, ".")
+	padded := strings.TrimLeft(whole+fraction, "0")
+	digits := strings.TrimRight(padded, "0")
+	if digits == "" {
+		return decimal{}
 	}
-	return nil
+	return decimal{isNegative, digits, exponent + int64(len(padded)-len(digits)-len(fraction))}
 }
 
-func isEqualNumber(a, b json.Number) bool {
-	if a == b {
+func startsNumber(first byte) bool { return first == '-' || '0' <= first && first <= '9' }
+
+func isInteger(number string) bool { return !strings.ContainsAny(number, ".eE") }
+
+// fitsFloat reports whether number has the same value after it is decoded as a float64 and encoded again.
+func fitsFloat(number string) bool {
+	if len(number) <= floatDigits && strings.IndexByte(number, 'e') < 0 && strings.IndexByte(number, 'E') < 0 {
 		return true
 	}
 
-	left, right := exactValue(a), exactValue(b)
-	return left != nil && right != nil && left.Cmp(right) == 0
+	value, err := strconv.ParseFloat(number, 64)
+	if err != nil {
+		return false
+	}
+	written := jsontext.AppendFloat(make([]byte, 0, 32), value, 64)
+	return string(written) == number || parseDecimal(string(written)) == parseDecimal(number)
 }
 
-func exactValue(number json.Number) *big.Rat {
-	if _, exponent, _ := strings.Cut(strings.ToLower(string(number)), "e"); len(exponent) > exponentDigitsMax {
+// allNumbersFitFloat skips strings, because the digits in an id or a time are no number.
+func allNumbersFitFloat(text string) bool {
+	for offset := 0; offset < len(text); {
+		start := offset
+		switch {
+		case text[start] == '"':
+			offset = stringEnd(text, start)
+		case startsNumber(text[start]):
+			if offset = literalEnd(text, start); !fitsFloat(text[start:offset]) {
+				return false
+			}
+		default:
+			offset++
+		}
+	}
+	return true
+}
+
+// exactNumbers is the option for a text with a number that a float64 would change. It slows every value down.
+var exactNumbers = jsonv2.WithUnmarshalers(jsonv2.UnmarshalFromFunc(decodeLargeNumber))
+
+// decodeLargeNumber stores such a number in an interface as a json.Number. A float may round a decimal, which is what a
+// float is for, but not an integer. The result errors.ErrUnsupported selects the default decoding.
+func decodeLargeNumber(decoder *jsontext.Decoder, pointer any) error {
+	if decoder.PeekKind() != '0' {
+		return errors.ErrUnsupported
+	}
+
+	target := reflect.ValueOf(pointer).Elem()
+	isUntyped := target.Kind() == reflect.Interface && target.NumMethod() == 0 && target.Elem().Kind() != reflect.Pointer
+	if !isUntyped && (!target.CanFloat() || jsonTypeOf(target.Type()).hasUnmarshaler) {
+		return errors.ErrUnsupported
+	}
+
+	unread := bytes.TrimLeft(decoder.UnreadBuffer(), " \t\r\n,:")
+	number := string(unread[:len(unread)-len(bytes.TrimLeft(unread, "0123456789+-.eE"))])
+	if fitsFloat(number) || !isUntyped && !isInteger(number) {
+		return errors.ErrUnsupported
+	}
+
+	if err := decoder.SkipValue(); err != nil {
+		return err
+	}
+	if !isUntyped {
+		return changedNumberError(string(decoder.StackPointer()))
+	}
+	target.Set(reflect.ValueOf(json.Number(number)))
+	return nil
+}
+
+// checkNumbers fails if the value at pointer, which was decoded from text, has changed a number that isChecked selects.
+func checkNumbers(text string, pointer any, isChecked func(number string) bool) error {
+	// A type that cannot be encoded cannot write a changed number back.
+	written, err := marshal(pointer)
+	if err != nil {
 		return nil
 	}
-	value, _ := new(big.Rat).SetString(string(number))
-	return value
+
+	isChanged := func(stored, written *jsonNode) bool { return written != nil && isChecked(stored.text) }
+	if place, found := findDropped(jsonTypeOf(reflect.TypeOf(pointer)), parseJSON(text), parseJSON(written), isChanged); found {
+		return changedNumberError(place)
+	}
+	return nil
+}
+
+func changedNumberError(pointer string) error {
+	return fmt.Errorf("the number at %q would change; decode it into an integer type or a json.Number", pointer)
 }

@@ -107,6 +107,8 @@ type options struct {
 	prefixes    []string // for Watch, which takes several
 	token       string
 	state       bool
+	resume      *string
+	queued      bool
 	progress    bool
 
 	keepTTL      bool
@@ -176,7 +178,7 @@ func WithIfExists() Option {
 // WithIfVersion writes only if the key has this version; 0 means only if the key does not exist. Otherwise
 // the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist, Patch and Rollback.
 func WithIfVersion(version uint64) Option {
-	return option("WithIfVersion", conditionalWrites, func(o *options) { o.ifVersion = &version })
+	return option("WithIfVersion", conditionalWrites, func(o *options) { o.ifVersion, o.unchanged = &version, nil })
 }
 
 // WithRequestID sets the write's idempotency key, 1 to 64 bytes. Retries with the same id within 10 minutes
@@ -267,6 +269,12 @@ func WithKeys(keys ...string) Option {
 // For Watch.
 func WithToken(token string) Option {
 	return option("WithToken", callWatch, func(o *options) { o.token = token })
+}
+
+// WithResume continues after a saved [Change.Token], or starts with the current state if saved is empty. It excludes
+// [WithToken] and [WithState]. For Watch.
+func WithResume(saved string) Option {
+	return option("WithResume", callWatch, func(o *options) { o.resume = &saved })
 }
 
 // WithState first sends the current state of the keys as puts. It cannot be combined with a token. For Watch.

@@ -100,3 +100,23 @@ func pageLimit(left *uint64, pageSize *uint32) *uint32 {
 	limit := uint32(*left)
 	return &limit
 }
+
+// countPage is the interface shared by CountResponse and QueryResponse.
+type countPage interface {
+	GetCount() uint64
+	GetNextPageToken() string
+}
+
+// sumPages adds up the counts of all pages.
+func sumPages[P countPage](fetch func(token string) (P, error)) (int, error) {
+	for total, token := 0, ""; ; {
+		page, err := fetch(token)
+		if err != nil {
+			return 0, err
+		}
+		total += int(page.GetCount())
+		if token = page.GetNextPageToken(); token == "" {
+			return total, nil
+		}
+	}
+}

@@ -29,7 +29,7 @@ type PatchOp struct {
 // MergePatch encodes changes as a JSON Merge Patch (RFC 7396). Objects are merged recursively, a null removes its
 // member, and any other value replaces the stored value.
 func MergePatch(changes any) Patch {
-	text, err := encode(changes)
+	text, err := encodePartial(changes)
 	return Patch{text, true, err}
 }
 

@@ -48,9 +48,9 @@ func (f Field) membership(message *pb.MembershipTest, err error) MembershipTest 
 }
 
 // WithMembership selects the documents that pass all tests, in addition to those of [WithFilter]. It may be repeated.
-// For Query, QueryPage, QueryCount, Explain and Aggregate.
+// For Range, Scan, Count, Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithMembership(tests ...MembershipTest) Option {
-	return Option{"WithMembership", queries | callQueryCount | callAggregate, func(o *options) error {
+	return Option{"WithMembership", callRange | callScan | queries | counts, func(o *options) error {
 		for _, test := range tests {
 			if test.err != nil {
 				return test.err
@@ -91,8 +91,8 @@ func WithIgnoreCase(pointers ...string) Option {
 	}}
 }
 
-// WithAsTime compares the RFC 3339 strings at these JSON Pointers as instants. An operand is such a string or a
-// time.Time. It may be repeated. For Query, QueryPage, QueryCount, Explain and Aggregate.
+// WithAsTime treats the RFC 3339 strings at these JSON Pointers as instants in the ordering, in totals and in the choice of
+// an index; see [Time]. It may be repeated. For Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithAsTime(pointers ...string) Option {
 	return Option{"WithAsTime", queries | callQueryCount | callAggregate, func(o *options) error {
 		o.asTime = append(o.asTime, pointers...)
@@ -148,8 +148,8 @@ type QueryPlan struct {
 	Advice string
 }
 
-// Query is like Range, but can also order by fields and test membership.
-// Options: those of Range, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase], [WithAsTime] and [WithIndex].
+// Query is like Range, but can also order by fields.
+// Options: those of Range, [WithOrderBy], [WithSort], [WithIgnoreCase], [WithAsTime] and [WithIndex].
 func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callQuery, given)
@@ -158,13 +158,18 @@ func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 			return
 		}
 
-		request := queryRequest(o)
-		newPager(o, func(limit *uint32, token string) ([]*Entry, string, error) {
-			request.Limit, request.PageToken = limit, token
-			page, err := invoke(ctx, c, read, request, stubs.Query)
-			return entriesOf(page.GetItems()), page.GetNextPageToken(), err
-		}).yieldAll(ctx, c, yield)
+		queryPager(ctx, c, o).yieldAll(ctx, c, yield)
 	}
+}
+
+// queryPager returns a pager over Query calls.
+func queryPager(ctx context.Context, c *Client, o options) *pager[Entry] {
+	request := queryRequest(o)
+	return newPager(o, func(limit *uint32, token string) ([]*Entry, string, error) {
+		request.Limit, request.PageToken = limit, token
+		page, err := invoke(ctx, c, read, request, stubs.Query)
+		return entriesOf(page.GetItems()), page.GetNextPageToken(), err
+	})
 }
 
 // QueryPage reads one page of a query, of at most [WithLimit] entries. Options: [WithPageToken], and those of Query
@@ -214,25 +219,22 @@ func (c *Client) Explain(ctx context.Context, given ...Option) (*QueryPlan, erro
 }
 
 // QueryCount returns the number of entries that Query would return.
-// Options: those of Count, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase], [WithAsTime] and [WithIndex].
+// Options: those of Count, [WithOrderBy], [WithSort], [WithIgnoreCase], [WithAsTime] and [WithIndex].
 func (c *Client) QueryCount(ctx context.Context, given ...Option) (int, error) {
 	o, err := rangeOptions(callQueryCount, given)
 	if err != nil {
 		return 0, err
 	}
+	return countByQuery(ctx, c, o)
+}
 
+func countByQuery(ctx context.Context, c *Client, o options) (int, error) {
 	request := queryRequest(o)
 	request.CountOnly = true
-	for total := 0; ; {
-		page, err := invoke(ctx, c, read, request, stubs.Query)
-		if err != nil {
-			return 0, err
-		}
-		total += int(page.GetCount())
-		if request.PageToken = page.GetNextPageToken(); request.PageToken == "" {
-			return total, nil
-		}
-	}
+	return sumPages(func(token string) (*pb.QueryResponse, error) {
+		request.PageToken = token
+		return invoke(ctx, c, read, request, stubs.Query)
+	})
 }
 
 func queryRequest(o options) *pb.QueryRequest {

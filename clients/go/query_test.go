@@ -156,13 +156,19 @@ func TestStatisticsDistinguishZeroFromUnknown(t *testing.T) {
 
 func TestQueryOptionsAreRejectedElsewhere(t *testing.T) {
 	for _, option := range []Option{
-		WithMembership(Field("/t").Contains(1)), WithOrderBy("/a"), WithPageToken("1"), WithSort("/a"), WithIgnoreCase("/a"), WithIndex("i"),
+		WithOrderBy("/a"), WithPageToken("1"), WithSort("/a"), WithIgnoreCase("/a"), WithIndex("i"),
 	} {
 		for _, call := range []calls{callRange, callScan, callListFolder, callCount, callWatch, callCache, callTxn, callDeleteRange} {
 			if _, err := collect(call, []Option{option}); !errors.Is(err, ErrInvalidArgument) {
 				t.Errorf("%s in %s: got %v", option.name, callNames[call], err)
 			}
 		}
+	}
+}
+
+func TestMembershipIsRejectedWhereNoRequestCarriesIt(t *testing.T) {
+	for _, call := range []calls{callListFolder, callWatch, callCache, callTxn, callDeleteRange} {
+		mustBe(t, errorOf(collect(call, []Option{WithMembership(Field("/t").Contains(1))})), ErrInvalidArgument)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 // own deadline and retries. The loop ends after an error. Iterating again restarts from the beginning.
 // By default, later pages see later writes; [Client.Scan] reads one state of the store.
 // Options: [WithPrefix], [WithStart], [WithEnd], [WithLimit], [WithReverse], [WithKeysOnly], [WithPageSize],
-// [WithFilter], [WithFields], [WithConsistency].
+// [WithFilter], [WithMembership], [WithFields], [WithConsistency].
 func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callRange, given)
@@ -22,7 +22,7 @@ func (c *Client) Range(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 			yield(nil, err)
 			return
 		}
-		rangePager(ctx, c, o, pageEntries).yieldAll(ctx, c, yield)
+		entryPager(ctx, c, o).yieldAll(ctx, c, yield)
 	}
 }
 
@@ -41,7 +41,7 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 			return
 		}
 
-		pages := rangePager(ctx, c, o, pageEntries)
+		pages := entryPager(ctx, c, o)
 		if o.consistency == pb.Consistency_CONSISTENCY_UNSPECIFIED || o.consistency == Linearizable {
 			// A single page is atomic, so try without a snapshot first: a cross-shard snapshot briefly pauses all writes.
 			if err := pages.read(nil); err != nil {
@@ -50,7 +50,7 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 			}
 			if !pages.done {
 				o.consistency = Snapshot
-				pages = rangePager(ctx, c, o, pageEntries)
+				pages = entryPager(ctx, c, o)
 			}
 		}
 
@@ -59,7 +59,13 @@ func (c *Client) Scan(ctx context.Context, given ...Option) iter.Seq2[*Entry, er
 	}
 }
 
-func pageEntries(page *pb.RangeResponse) []*Entry { return entriesOf(page.GetItems()) }
+// entryPager uses Query calls if there is a membership test, which a Range request cannot carry.
+func entryPager(ctx context.Context, c *Client, o options) *pager[Entry] {
+	if len(o.membership) > 0 {
+		return queryPager(ctx, c, o)
+	}
+	return rangePager(ctx, c, o, func(page *pb.RangeResponse) []*Entry { return entriesOf(page.GetItems()) })
+}
 
 // FolderItem is a key or a subfolder in the result of [Client.ListFolder].
 type FolderItem struct {
@@ -71,7 +77,7 @@ type FolderItem struct {
 
 // ListFolder is like Range, but lists one folder level: keys that contain the delimiter after the prefix are grouped
 // into subfolders. Keys and subfolders arrive in key order, and both count towards [WithLimit]. [WithFilter] applies
-// only to the keys. Options: those of Range.
+// only to the keys. Options: those of Range, except [WithMembership].
 func (c *Client) ListFolder(ctx context.Context, delimiter string, given ...Option) iter.Seq2[*FolderItem, error] {
 	return func(yield func(*FolderItem, error) bool) {
 		o, err := rangeOptions(callListFolder, given)
@@ -116,23 +122,21 @@ func rangePager[T any](ctx context.Context, c *Client, o options, itemsOf func(*
 }
 
 // Count returns the number of keys in a range. A large range takes several calls, each with its own deadline and
-// retries. Options: [WithPrefix], [WithStart], [WithEnd], [WithFilter], [WithConsistency].
+// retries. Options: [WithPrefix], [WithStart], [WithEnd], [WithFilter], [WithMembership], [WithConsistency].
 func (c *Client) Count(ctx context.Context, given ...Option) (int, error) {
 	o, err := rangeOptions(callCount, given)
 	if err != nil {
 		return 0, err
 	}
-	request := &pb.CountRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Filter: o.filter, Consistency: o.consistency}
-	for total := 0; ; {
-		page, err := invoke(ctx, c, read, request, stubs.Count)
-		if err != nil {
-			return 0, err
-		}
-		total += int(page.GetCount())
-		if request.PageToken = page.GetNextPageToken(); request.PageToken == "" {
-			return total, nil
-		}
+	if len(o.membership) > 0 {
+		return countByQuery(ctx, c, o)
 	}
+
+	request := &pb.CountRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, Filter: o.filter, Consistency: o.consistency}
+	return sumPages(func(token string) (*pb.CountResponse, error) {
+		request.PageToken = token
+		return invoke(ctx, c, read, request, stubs.Count)
+	})
 }
 
 // DeleteRange deletes the keys in a range that exist when the call starts, and returns how many it deleted.

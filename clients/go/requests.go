@@ -11,40 +11,30 @@ import (
 // Builds the requests for single operations, shared by unary calls and sessions.
 
 func putJSON(key string, value any, given []Option) (*pb.PutRequest, error) {
-	text, err := encode(value)
+	o, err := single(callPut, key, given)
 	if err != nil {
 		return nil, err
 	}
-	return putText(key, text, given)
+
+	text, err := encodeUpdate(o.unchanged, value)
+	return put(key, o, &pb.PutRequest{Content: &pb.PutRequest_Value{Value: text}}), cmp.Or(err, checkText(reasonInvalidJSON, "the value", text))
 }
 
 func putText(key, text string, given []Option) (*pb.PutRequest, error) {
-	if err := checkText(reasonInvalidJSON, "the value", text); err != nil {
-		return nil, err
-	}
-	request, err := put(key, given)
-	if err != nil {
-		return nil, err
-	}
-	request.Content = &pb.PutRequest_Value{Value: text}
-	return request, nil
+	o, err := single(callPut, key, given)
+	return put(key, o, &pb.PutRequest{Content: &pb.PutRequest_Value{Value: text}}), cmp.Or(checkText(reasonInvalidJSON, "the value", text), err)
 }
 
 func putRaw(key string, raw []byte, given []Option) (*pb.PutRequest, error) {
-	request, err := put(key, given)
-	if err != nil {
-		return nil, err
-	}
-	request.Content = &pb.PutRequest_Raw{Raw: raw}
-	return request, nil
+	o, err := single(callPut, key, given)
+	return put(key, o, &pb.PutRequest{Content: &pb.PutRequest_Raw{Raw: raw}}), err
 }
 
-func put(key string, given []Option) (*pb.PutRequest, error) {
-	o, err := single(callPut, key, given)
-	return &pb.PutRequest{
-		Key: key, Ttl: o.ttl, KeepTtl: o.keepTTL, Lease: o.lease, IfVersion: o.ifVersion, IfExists: o.ifExists,
-		RequestId: o.requestID, Comment: o.comment,
-	}, err
+// put completes a request that has only its content.
+func put(key string, o options, request *pb.PutRequest) *pb.PutRequest {
+	request.Key, request.Ttl, request.KeepTtl, request.Lease = key, o.ttl, o.keepTTL, o.lease
+	request.IfVersion, request.IfExists, request.RequestId, request.Comment = o.ifVersion, o.ifExists, o.requestID, o.comment
+	return request
 }
 
 func get(key string, given []Option) (*pb.GetRequest, error) {

@@ -53,7 +53,7 @@ func randomMember(random *rand.Rand) (value member, isLossy bool) {
 	value = member{
 		identity: identity{ID: random.Uint64()}, Serial: -random.Int64(), Limit: limit{1 + random.IntN(200)},
 		Ratio: math.Ldexp(random.Float64(), random.IntN(400)-200), Joined: time.Unix(random.Int64N(1<<32), random.Int64N(1e9)).UTC(),
-		Extra: []any{nil, "a", 1.5, map[string]any{"on": true}}[random.IntN(4)],
+		Extra: []any{nil, "a", 1.5, map[string]any{"on": true}, json.Number("248480010225057793")}[random.IntN(5)],
 	}
 	if random.IntN(2) == 0 {
 		value.Name, value.Balance = "<Zoë>", new(big.Int).Lsh(big.NewInt(1+random.Int64N(1<<62)), 70)
@@ -69,9 +69,9 @@ func randomMember(random *rand.Rand) (value member, isLossy bool) {
 	case 1:
 		value.secret = 1
 	case 2:
-		value.Extra = uint64(248480010225057793)
+		value.Extra = errors.New("lost")
 	case 3:
-		value.Extra = identity{ID: 1}
+		value.Extra = []member{{secret: 1}}
 	case 4:
 		value.Limit.Size = 0
 	default:
@@ -80,18 +80,21 @@ func randomMember(random *rand.Rand) (value member, isLossy bool) {
 	return value, true
 }
 
-func TestRandomValuesReadBackEqualOrAreRejected(t *testing.T) {
+func seededRandom(t *testing.T) *rand.Rand {
 	seed, err := strconv.ParseUint(os.Getenv("KVSTORE_TEST_SEED"), 10, 64)
 	if err != nil {
 		seed = rand.Uint64()
 	}
 	t.Logf("KVSTORE_TEST_SEED=%d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
 
+func TestRandomValuesReadBackEqualOrAreRejected(t *testing.T) {
 	client, ctx, key := serve(t), context.Background(), randomHex()
-	random := rand.New(rand.NewPCG(seed, 0))
+	random := seededRandom(t)
 	for range 200 {
 		value, isLossy := randomMember(random)
-		_, err := client.Put(ctx, key, kvstore.Strict(value))
+		_, err := client.Put(ctx, key, value)
 		if isLossy != errors.Is(err, kvstore.ErrInvalidArgument) {
 			t.Fatalf("%+v: %v", value, err)
 		}
@@ -99,7 +102,7 @@ func TestRandomValuesReadBackEqualOrAreRejected(t *testing.T) {
 			continue
 		}
 
-		if read := succeeds(kvstore.AsStrict[member](client.Get(ctx, key)))(t); !reflect.DeepEqual(read.Value, value) {
+		if read := succeeds(kvstore.As[member](client.Get(ctx, key)))(t); !reflect.DeepEqual(read.Value, value) {
 			t.Fatalf("wrote %+v, read %+v", value, read.Value)
 		}
 	}
@@ -120,7 +123,7 @@ func TestReadsRejectWhatTheTypeWouldChange(t *testing.T) {
 	}
 
 	for problem, err := range map[string]error{
-		`"/id" would change`:   failure(kvstore.As[map[string]any](entry(`{"id":248480010225057793}`))),
+		`"/id" would change`:   failure(kvstore.As[map[string]float64](entry(`{"id":248480010225057793}`))),
 		"projection":           failure(kvstore.As[*person](entry(`{"/name":"Ada"}`))),
 		`"/0" would change`:    failure(kvstore.AsStrict[[]float64](entry(`[0.1234567890123456789]`))),
 		"isAdmin":              failure(kvstore.AsStrict[person](entry(`{"isAdmin":false}`))),

@@ -3,8 +3,11 @@ package kvstore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -32,6 +35,8 @@ type Transaction struct {
 	mutex        sync.Mutex        // guards what follows
 	found        map[string]*Entry // what was read; nil: the key was missing
 	writes       map[string]Operation
+	adds         map[string][]Operation // for keys that are not in writes
+	bases        map[string]*Entry      // the entry that a Put of the key updates
 	comment      *string
 	failed       error // the first read or write that could not be done
 	pendingReads int
@@ -46,23 +51,42 @@ type Transaction struct {
 // If it returns an error, nothing is written. If it returns nil while another goroutine is still reading, nothing is
 // written either, and the error is [ErrInvalidArgument].
 //
-// The deadline covers all runs. If conflicts persist until then, the error is [ErrVersionMismatch].
+// The deadline covers all runs. If conflicts persist until then, the error is an [ErrVersionMismatch] that names the
+// contended keys.
 func (c *Client) Transact(ctx context.Context, function func(*Transaction) error) error {
+	return c.transact(ctx, nil, function)
+}
+
+// transact commits only while lock is held, unless lock is nil.
+func (c *Client) transact(ctx context.Context, lock *Lock, function func(*Transaction) error) error {
 	ctx, cancel := deadline(ctx, c.timeout)
 	defer cancel()
 	until, _ := ctx.Deadline()
+	conflicts := conflictCounts{}
+	ranOutOfTime := func(err error) bool {
+		return len(conflicts) > 0 && errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, ErrOutcomeUnknown)
+	}
+
 	for window := runWaitFirst; ; window = min(2*window, runWaitMax) {
-		t := &Transaction{ctx: ctx, client: c, found: map[string]*Entry{}, writes: map[string]Operation{}}
+		t := &Transaction{
+			ctx: ctx, client: c, found: map[string]*Entry{}, bases: map[string]*Entry{},
+			writes: map[string]Operation{}, adds: map[string][]Operation{},
+		}
 		outcome := function(t)
 
 		// A forgotten goroutine has usually not started yet. Yielding lets it begin its read, which prevents the commit.
 		runtime.Gosched()
-		if err := t.end(outcome); err != nil {
+		if err := t.end(outcome); ranOutOfTime(err) {
+			return conflicts.failure()
+		} else if err != nil {
 			// The function may have ignored the failure, so a nil outcome is not valid.
 			return cmp.Or(outcome, err)
 		}
 
-		valid, err := t.commit(outcome == nil)
+		valid, err := t.commit(outcome == nil, lock, conflicts)
+		if ranOutOfTime(err) {
+			return conflicts.failure()
+		}
 		if err != nil {
 			return err
 		}
@@ -72,10 +96,7 @@ func (c *Client) Transact(ctx context.Context, function func(*Transaction) error
 
 		wait := c.random(window)
 		if time.Until(until) <= wait {
-			return &Error{
-				Code: codes.Aborted, Reason: reasonVersionMismatch,
-				Message: "the transaction kept conflicting with other writers until its deadline; nothing was written",
-			}
+			return conflicts.failure()
 		}
 		t.supersede()
 		c.sleep(ctx, wait)
@@ -83,7 +104,7 @@ func (c *Client) Transact(ctx context.Context, function func(*Transaction) error
 }
 
 // Get reads one key. It returns nil and no error if the key does not exist. A value written by this
-// transaction has version 0.
+// transaction has version 0. After an Add to the key, the transaction fails with [ErrInvalidArgument].
 func (t *Transaction) Get(key string) (*Entry, error) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
@@ -91,8 +112,18 @@ func (t *Transaction) Get(key string) (*Entry, error) {
 		return nil, usedAfterEnd(key)
 	}
 
+	if len(t.adds[key]) > 0 {
+		err := invalid(reasonInvalidRequest, "cannot read %q after adding to it, because only the server knows the sum; read it first", key)
+		t.fail(err)
+		return nil, err
+	}
 	if written, ok := t.writes[key]; ok {
-		return written.entry(), written.err
+		entry := written.entry()
+		if entry != nil {
+			entry.inheritReads(t.bases[key])
+		}
+		t.bases[key] = entry
+		return entry, written.err
 	}
 	if found, ok := t.found[key]; ok {
 		return found, nil
@@ -110,6 +141,9 @@ func (t *Transaction) Get(key string) (*Entry, error) {
 	// If reads of one key run concurrently, all return the first response.
 	if _, ok := t.found[key]; !ok {
 		t.found[key] = found
+		if _, isWritten := t.writes[key]; !isWritten {
+			t.bases[key] = found
+		}
 	}
 	return t.found[key], nil
 }
@@ -126,25 +160,61 @@ func (t *Transaction) fetch(key string) (*Entry, error) {
 	return t.client.Get(t.ctx, key)
 }
 
-// Put encodes value as JSON and stores it on commit. If value cannot be encoded, the transaction fails with
-// [ErrInvalidArgument]. Options: [WithTTL], [WithKeepTTL], [WithLease].
+// Put encodes value as JSON and stores it on commit. If value cannot be stored whole, the transaction fails with
+// [ErrInvalidArgument]. If the function has decoded the key's entry, Put is an update, as with [WithIfUnchanged]; call
+// Delete first to replace the document. Options: [WithTTL], [WithKeepTTL], [WithLease].
 func (t *Transaction) Put(key string, value any, options ...Option) {
-	t.write(key, OpPut(key, value, options...))
+	t.mutex.Lock()
+	base := t.bases[key]
+	t.mutex.Unlock()
+
+	text, err := encodeUpdate(base, value)
+	t.write(key, opPut(key, &pb.PutOperation{Content: &pb.PutOperation_Value{Value: text}}, err, options), base)
 }
 
 // PutText is like Put, but stores already encoded JSON text byte for byte.
 func (t *Transaction) PutText(key, text string, options ...Option) {
-	t.write(key, OpPutText(key, text, options...))
+	t.write(key, OpPutText(key, text, options...), nil)
 }
 
 // PutRaw is like Put, but stores arbitrary bytes.
 func (t *Transaction) PutRaw(key string, raw []byte, options ...Option) {
-	t.write(key, OpPutRaw(key, raw, options...))
+	t.write(key, OpPutRaw(key, raw, options...), nil)
 }
 
 // Delete deletes one key on commit.
 func (t *Transaction) Delete(key string) {
-	t.write(key, OpDelete(key))
+	t.write(key, OpDelete(key), nil)
+}
+
+// Add adds to an integer on commit, like [OpAdd]. It reads nothing, so adds to a busy key do not conflict. Several adds
+// may change fields of one document, and a later put or delete replaces them. After a put or delete of the key, the
+// transaction fails with [ErrInvalidArgument]. Options: [WithPointer], [WithTTL].
+func (t *Transaction) Add(key string, by int64, options ...Option) {
+	operation := OpAdd(key, by, options...)
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if !t.acceptsWrite(key) {
+		return
+	}
+
+	t.fail(operation.err)
+	if _, ok := t.writes[key]; ok {
+		t.fail(invalid(reasonInvalidRequest, "cannot add to %q after the transaction has put or deleted it; put the sum instead", key))
+		return
+	}
+
+	// The server accepts only one add to a whole value.
+	if earlier := t.adds[key]; len(earlier) > 0 {
+		if first := earlier[0].message.GetAdd(); first.GetPointer() == "" && operation.message.GetAdd().GetPointer() == "" {
+			if sum := first.By + by; (sum > first.By) != (by > 0) {
+				t.fail(invalid(reasonInvalidValue, "the sum of the adds to %q does not fit a 64-bit integer", key))
+			}
+			first.By += by
+			return
+		}
+	}
+	t.adds[key] = append(t.adds[key], operation)
 }
 
 // SetComment sets the comment of the transaction's writes; see [WithComment].
@@ -161,14 +231,21 @@ func (t *Transaction) SetComment(comment string) {
 	t.comment = &comment
 }
 
-func (t *Transaction) write(key string, operation Operation) {
+// acceptsWrite reports whether the run can still commit, and panics if a write would be lost silently. The caller holds
+// the mutex.
+func (t *Transaction) acceptsWrite(key string) bool {
+	if t.ended && !t.aborted {
+		panic(usedAfterEnd(key))
+	}
+	return !t.aborted
+}
+
+// write buffers a put or a delete. A later Put of the key updates base, which may be nil.
+func (t *Transaction) write(key string, operation Operation, base *Entry) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
-	if t.aborted {
+	if !t.acceptsWrite(key) {
 		return
-	}
-	if t.ended {
-		panic(usedAfterEnd(key))
 	}
 
 	t.fail(operation.err)
@@ -184,7 +261,8 @@ func (t *Transaction) write(key string, operation Operation) {
 		// Only the last write is sent, so it must carry the TTL or lease that the earlier write would have left.
 		put.Ttl, put.KeepTtl, put.Lease = kept.Ttl, kept.KeepTtl, kept.Lease
 	}
-	t.writes[key] = operation
+	t.writes[key], t.bases[key] = operation, base
+	delete(t.adds, key)
 }
 
 func (t *Transaction) fail(err error) {
@@ -221,22 +299,27 @@ func misuse(problem string) error {
 	return invalid(reasonInvalidRequest, "%s; wait for every goroutine that uses it before the function returns", problem)
 }
 
-// commit reports whether the run's reads are still current. If they are, and withWrites is true, it also commits the
-// writes.
-func (t *Transaction) commit(withWrites bool) (bool, error) {
+// commit reports whether the run's reads are still current, and counts the keys that have changed. If the reads are
+// current, and withWrites is true, it also commits the writes.
+func (t *Transaction) commit(withWrites bool, lock *Lock, conflicts conflictCounts) (bool, error) {
+	keys := slices.Collect(maps.Keys(t.found))
 	var conditions []Condition
-	for key, found := range t.found {
-		conditions = append(conditions, HasVersion(key, versionOf(found)))
+	for _, key := range keys {
+		conditions = append(conditions, HasVersion(key, versionOf(t.found[key])))
 	}
+
 	var operations []Operation
 	if withWrites {
-		for _, operation := range t.writes {
-			operations = append(operations, operation)
+		operations = slices.Collect(maps.Values(t.writes))
+		for _, adds := range t.adds {
+			operations = append(operations, adds...)
 		}
 	}
-	// A single read is consistent without validation.
-	if len(operations) == 0 && len(conditions) < 2 {
-		return true, nil
+
+	if lock != nil {
+		conditions = append(conditions, lock.Guard())
+	} else if len(operations) == 0 && len(conditions) < 2 {
+		return true, nil // A single read is consistent without validation.
 	}
 
 	options := []Option{When(conditions...), Do(operations...)}
@@ -244,7 +327,18 @@ func (t *Transaction) commit(withWrites bool) (bool, error) {
 		options = append(options, WithComment(*t.comment))
 	}
 	result, err := t.client.Txn(t.ctx, options...)
-	return err == nil && result.Succeeded, err
+	if err != nil {
+		return false, err
+	}
+
+	for _, position := range result.FailedConditions {
+		if position < len(keys) {
+			conflicts[keys[position]]++
+		} else if lock != nil {
+			return false, lock.lostError("nothing was written")
+		}
+	}
+	return result.Succeeded, nil
 }
 
 // entry returns the entry that a write will store, or nil for a delete.

@@ -3,6 +3,7 @@ package kvstore
 import (
 	"context"
 	"errors"
+	"math"
 	"runtime"
 	"slices"
 	"strings"
@@ -183,7 +184,7 @@ func TestKeyThatAlwaysChangesEndsAtTheDeadline(t *testing.T) {
 		t.Put("a", 1)
 		return err
 	})
-	if failure := mustBe(t, err, ErrVersionMismatch); !strings.Contains(failure.Message, "kept conflicting") {
+	if failure := mustBe(t, err, ErrVersionMismatch); !strings.Contains(failure.Message, `most conflicts are "a" (8)`) {
 		t.Fatal(err)
 	}
 	if len(script.requests) != 8 {
@@ -243,5 +244,56 @@ func TestGoroutineThatHasNotStartedPreventsTheCommit(t *testing.T) {
 	}
 	if rejected < 10 {
 		t.Errorf("%d of 40 runs were rejected", rejected)
+	}
+}
+
+func TestAddsAreBufferedWithoutARead(t *testing.T) {
+	client, script, _, _ := transactor(t, held)
+	err := client.Transact(context.Background(), func(tx *Transaction) error {
+		tx.Add("a", 2)
+		tx.Add("a", -5)
+		tx.Add("b", 1)
+		tx.Delete("b")
+		return nil
+	})
+	if request := script.requests[0]; err != nil || len(request.Conditions) != 0 || len(request.Operations) != 2 ||
+		request.Operations[0].GetDelete().GetKey() != "b" || request.Operations[1].GetAdd().GetBy() != -3 {
+		t.Fatal(request, err)
+	}
+
+	for _, misuse := range []func(*Transaction){
+		func(tx *Transaction) { tx.Add("a", 1); _, _ = tx.Get("a") },
+		func(tx *Transaction) { tx.Put("a", 1); tx.Add("a", 1) },
+		func(tx *Transaction) { tx.Delete("a"); tx.Add("a", 1) },
+		func(tx *Transaction) { tx.Add("a", math.MaxInt64); tx.Add("a", 1) },
+	} {
+		mustBe(t, client.Transact(context.Background(), func(tx *Transaction) error { misuse(tx); return nil }), ErrInvalidArgument)
+	}
+}
+
+func TestDeadlineDuringAReadAfterAConflictNamesTheKey(t *testing.T) {
+	client, _, server, _ := transactor(t, notHeld)
+	get := server.onGet
+	server.onGet = func(ctx context.Context, request *pb.GetRequest) (*pb.GetResponse, error) {
+		if server.calls.Load() > 1 {
+			return nil, refusal(codes.DeadlineExceeded, "DEADLINE_EXCEEDED")
+		}
+		return get(ctx, request)
+	}
+
+	err := client.Transact(context.Background(), func(tx *Transaction) error {
+		_, err := tx.Get("hot")
+		tx.Put("b", 1)
+		return err
+	})
+	if failure := mustBe(t, err, ErrVersionMismatch); failure.Metadata["key"] != "hot" {
+		t.Fatal(err)
+	}
+}
+
+func TestConflictErrorNamesTheFiveMostContendedKeys(t *testing.T) {
+	failure := conflictCounts{"a": 1, "b": 6, "c": 2, "d": 2, "e": 3, "f": 4}.failure()
+	if !strings.HasSuffix(failure.Message, `are "b" (6), "f" (4), "e" (3), "c" (2), "d" (2)`) || failure.Metadata["key"] != "b" {
+		t.Fatal(failure)
 	}
 }

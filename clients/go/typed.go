@@ -1,8 +1,9 @@
 package kvstore
 
 import (
-	"encoding/json"
+	jsonv2 "encoding/json/v2"
 	"errors"
+	"fmt"
 	"iter"
 	"reflect"
 	"slices"
@@ -26,28 +27,62 @@ type TypedChange[T any] struct {
 //	user, err := kvstore.As[User](client.Get(ctx, "user/ada"))
 //
 // A value that does not fit is an [ErrDecode]. The rules are those of json.Unmarshal, so unknown members are ignored,
-// and missing or null members leave zero values. However, an integer that a float64 would round does not fit, and a
-// projection fits only a map, or a struct whose tags are its JSON Pointers. [AsStrict] checks more.
+// and missing or null members leave zero values. However:
+//   - An interface receives a json.Number instead of a float64 that would change the number.
+//   - A float does not accept an integer that a float64 would round, and an array needs the exact length.
+//   - A projection fits only a map, or a struct whose tags are its JSON Pointers.
+//
+// The entry remembers T, so that an update keeps the members that T does not know; see [WithIfUnchanged].
 func As[T any](entry *Entry, err error) (Typed[T], error) {
 	if err != nil || entry == nil {
 		return Typed[T]{}, err
 	}
 
-	var value T
-	if err := decodeInto(entry, &value); err != nil {
-		return Typed[T]{Entry: entry}, decodeError(entry.Key, reflect.TypeFor[T](), err)
+	value, err := decodeAs[T](entry)
+	if err != nil {
+		return Typed[T]{Entry: entry}, err
 	}
+	entry.rememberRead(jsonTypeOf(reflect.TypeFor[T]()))
 	return Typed[T]{entry, value}, nil
 }
 
-func decodeInto[T any](entry *Entry, value *T) error {
-	if isProjection(entry.Text) && isWholeDocument(pointee(reflect.TypeFor[T]())) {
-		return errors.New(`it is a projection from WithFields, so every field would be zero; use tags such as json:"/name"`)
+func decodeAs[T any](entry *Entry) (value T, err error) {
+	if isProjection(entry.Text) && isWholeDocument(jsonTypeOf(reflect.TypeFor[T]())) {
+		err = errors.New(`it is a projection from WithFields, so every field would be zero; use tags such as json:"/name"`)
+	} else {
+		err = entry.decode(&value)
 	}
-	if err := entry.JSON(value); err != nil {
+
+	if err != nil {
+		return value, decodeError(entry.Key, reflect.TypeFor[T](), err)
+	}
+	return value, nil
+}
+
+// AsStrict is like [As], but also fails if a T would drop a member, change a number, or differ between two reads. Use
+// it to find misspelled members.
+func AsStrict[T any](entry *Entry, err error) (Typed[T], error) {
+	typed, err := As[T](entry, err)
+	if err != nil || entry == nil {
+		return typed, err
+	}
+
+	if err := checkStrictly(entry.Text, &typed.Value); err != nil {
+		return Typed[T]{Entry: entry}, decodeError(entry.Key, reflect.TypeFor[T](), err)
+	}
+	return typed, nil
+}
+
+// checkStrictly compares value, which was decoded from text, with the text and with a second result.
+func checkStrictly[T any](text string, value *T) error {
+	var again T
+	if err := unmarshal(text, &again, jsonv2.RejectUnknownMembers(true)); err != nil {
 		return err
 	}
-	return checkNumbers(entry.Text, value, false)
+	if path, differs := findDifference(reflect.ValueOf(value).Elem(), reflect.ValueOf(&again).Elem()); differs {
+		return fmt.Errorf("value%s differs on each read; store the member", path)
+	}
+	return checkNumbers(text, value, func(string) bool { return true })
 }
 
 // isProjection reports whether text has members, all of which are named by JSON Pointers.
@@ -57,23 +92,13 @@ func isProjection(text string) bool {
 		return false
 	}
 
-	members, _ := withNumbers(text).(map[string]any)
-	for name := range members {
-		if !isPointer(name) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(parseJSON(text).children, func(member jsonNode) bool { return !isPointer(member.name()) })
 }
 
 // isWholeDocument reports whether t is a struct with fields, none of which is named by a JSON Pointer.
-func isWholeDocument(t reflect.Type) bool {
-	if t.Kind() != reflect.Struct || reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]()) {
-		return false
-	}
-
-	fields := jsonFieldsOf(t)
-	return len(fields) > 0 && !slices.ContainsFunc(fields, func(field jsonField) bool { return isPointer(field.jsonName) })
+func isWholeDocument(t *jsonType) bool {
+	return !t.hasUnmarshaler && len(t.fields) > 0 &&
+		!slices.ContainsFunc(t.fields, func(field jsonField) bool { return isPointer(field.jsonName) })
 }
 
 func isPointer(name string) bool { return name == "" || name[0] == '/' }

@@ -5,6 +5,10 @@ import pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 // WithIfUnchanged writes only if the key is as a Get returned it: at the entry's version, or still missing if entry is
 // nil. Otherwise the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist, Patch
 // and Rollback.
+//
+// If the entry has been decoded, with [As] or [Entry.JSON], Put is an update: it keeps the stored members that the type
+// does not know, and the exact value of each unchanged number. Where it cannot, it fails with [ErrInvalidArgument]. To
+// replace the document, use [WithIfVersion].
 func WithIfUnchanged(entry *Entry) Option {
 	return option("WithIfUnchanged", conditionalWrites, func(o *options) {
 		version := versionOf(entry)
@@ -13,7 +17,8 @@ func WithIfUnchanged(entry *Entry) Option {
 	})
 }
 
-// Unchanged holds if the key is as a Get returned it: at the entry's version, or still missing if entry is nil.
+// Unchanged holds if the key is as a Get returned it: at the entry's version, or still missing if entry is nil. Unlike
+// [WithIfUnchanged], it does not make a put an update, so [OpPut] replaces the document.
 func Unchanged(key string, entry *Entry) Condition {
 	test := &pb.Condition_Version{Version: versionOf(entry)}
 	return condition(key, &pb.Condition{Test: test}, checkReadOf(key, entry))

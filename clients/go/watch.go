@@ -57,7 +57,7 @@ type Change struct {
 	Version uint64
 	// Entry is the new entry for ChangePut, and nil otherwise.
 	Entry *Entry
-	// Token resumes a watch of the same keys with [WithToken]. The resumed watch may repeat a few changes, but
+	// Token resumes a watch of the same keys with [WithResume]. The resumed watch may repeat a few changes, but
 	// misses none. Token is empty until the initial state is complete.
 	Token string
 }
@@ -79,8 +79,8 @@ func (c *Change) ApplyTo(mirror map[string]*Entry) {
 // [Config.Timeout] does not limit its duration.
 //
 // It watches the union of [WithKeys], [WithPrefix] (which may be repeated) and the range from [WithStart] to
-// [WithEnd], or all keys if none of them is given. Other options: [WithState], [WithToken], [WithKeysOnly],
-// [WithFilter], [WithFields], [WithProgress].
+// [WithEnd], or all keys if none of them is given. Other options: [WithState], [WithResume], [WithToken],
+// [WithKeysOnly], [WithFilter], [WithFields], [WithProgress].
 func (c *Client) Watch(ctx context.Context, given ...Option) iter.Seq2[*Change, error] {
 	return c.changes(ctx, c.timeoutOf(ctx), given)
 }
@@ -149,6 +149,12 @@ func (c *Client) watching(given []Option) (*watching, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.resume != nil {
+		if o.token != "" || o.state {
+			return nil, invalid(reasonInvalidOption, "WithResume cannot be combined with WithToken or WithState, because it selects one of them")
+		}
+		o.token, o.state = *o.resume, *o.resume == ""
+	}
 	if err := checkText(reasonInvalidKey, "a watched key", append(append([]string{o.start, o.end}, o.keys...), o.prefixes...)...); err != nil {
 		return nil, err
 	}
@@ -159,7 +165,7 @@ func (c *Client) watching(given []Option) (*watching, error) {
 		client: c, progress: o.progress, told: make(map[string]told), end: func() {}, silence: c.silence,
 		request: &pb.WatchRequest{
 			Keys: o.keys, Prefixes: o.prefixes, StartKey: o.start, EndKey: o.end, KeysOnly: o.keysOnly, Token: o.token, State: o.state,
-			Filter: o.filter, Fields: o.fields, Heartbeats: true,
+			Filter: o.filter, Fields: o.fields, Heartbeats: true, Queued: o.queued,
 		},
 		begin: c.attempts(time.Now().Add(watchBegin)),
 	}, nil

@@ -289,3 +289,15 @@ func TestWatchLeavesASilentNode(t *testing.T) {
 		mustBe(t, err, ErrPermissionDenied)
 	}
 }
+
+func TestResumeSelectsTheTokenOrTheState(t *testing.T) {
+	client := connectWithRing(t, &fake{})
+	for _, saved := range []string{"", "t"} {
+		watch, err := client.watching([]Option{WithResume(saved)})
+		if err != nil || watch.request.Token != saved || watch.request.State != (saved == "") {
+			t.Errorf("%q: got %v, %v", saved, watch, err)
+		}
+		mustBe(t, errorOf(client.watching([]Option{WithResume(saved), WithState()})), ErrInvalidArgument)
+		mustBe(t, errorOf(client.watching([]Option{WithToken("t"), WithResume(saved)})), ErrInvalidArgument)
+	}
+}

@@ -27,7 +27,7 @@ func run(ctx context.Context, client *kvstore.Client) error {
 	if _, err := client.Put(ctx, prefix+"color", "red"); err != nil {
 		return err
 	}
-	settings, err := client.Cache(ctx, prefix, kvstore.WithValidation[string](func(err error) { log.Print(err) }))
+	settings, err := client.Cache(ctx, prefix, kvstore.WithValidation[string](nil))
 	if err != nil {
 		return err
 	}

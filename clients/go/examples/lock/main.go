@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -15,14 +16,12 @@ import (
 
 const name = "example/lock"
 
-// write stores a report, unless the lock is gone.
-func write(ctx context.Context, client *kvstore.Client, lock *kvstore.Lock, who string) error {
-	report := kvstore.OpPut("example/report", who, kvstore.WithTTL(time.Minute))
-	result, err := client.Txn(ctx, kvstore.When(lock.Guard()), kvstore.Do(report))
-	if err == nil {
-		fmt.Println(who, "writes:", result.Succeeded)
-	}
-	return err
+// write stores a report, or fails with kvstore.ErrLockLost if the lock is gone.
+func write(ctx context.Context, lock *kvstore.Lock, report string) error {
+	return lock.Transact(ctx, func(t *kvstore.Transaction) error {
+		t.Put("example/report", report, kvstore.WithTTL(time.Minute))
+		return nil
+	})
 }
 
 // hold works while it holds the lock, and waits for the lock again after losing it.
@@ -33,10 +32,13 @@ func hold(ctx context.Context, client *kvstore.Client, me string, ttl time.Durat
 		if err != nil {
 			return err
 		}
-		for lease := lock.Lease(); lease.Err() == nil; time.Sleep(time.Second) {
-			fmt.Printf("%s holds the lock from %d until %d\n", me, time.Now().UnixMilli(), lease.Deadline().UnixMilli())
-		}
-		if err := lock.Release(); err != nil {
+		err = lock.Hold(ctx, func(context.Context) error {
+			for lease := lock.Lease(); lease.Err() == nil; time.Sleep(time.Second) {
+				fmt.Printf("%s holds the lock from %d until %d\n", me, time.Now().UnixMilli(), lease.Deadline().UnixMilli())
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, kvstore.ErrLockLost) {
 			return err
 		}
 	}
@@ -67,17 +69,23 @@ func run(ctx context.Context, client *kvstore.Client) (err error) {
 	if err != nil {
 		return err
 	}
-	defer lock.Release()
-	other, err := client.TryLock(ctx, name)
+	err = lock.Hold(ctx, func(ctx context.Context) error {
+		other, err := client.TryLock(ctx, name)
+		if err != nil {
+			return err
+		}
+		fmt.Println("the lock is taken:", other == nil)
+		return write(ctx, lock, "by the holder")
+	})
+	fmt.Println("the holder writes:", err == nil)
 	if err != nil {
 		return err
 	}
-	fmt.Println("the lock is taken:", other == nil)
-	if err := write(ctx, client, lock, "the holder"); err != nil {
-		return err
+
+	err = write(ctx, lock, "by the former holder")
+	fmt.Println("the former holder writes:", err == nil)
+	if errors.Is(err, kvstore.ErrLockLost) {
+		return nil
 	}
-	if err := lock.Release(); err != nil {
-		return err
-	}
-	return write(ctx, client, lock, "the former holder")
+	return err
 }

@@ -34,7 +34,7 @@ func run(ctx context.Context, client *kvstore.Client) error {
 		return err
 	}
 
-	ada, err := kvstore.AsStrict[user](client.Get(ctx, "example/ada"))
+	ada, err := kvstore.As[user](client.Get(ctx, "example/ada"))
 	if err != nil {
 		return err
 	}

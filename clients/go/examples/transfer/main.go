@@ -17,7 +17,7 @@ var errPoor = errors.New("there is not enough money")
 func transfer(ctx context.Context, client *kvstore.Client, source, target string, amount int) error {
 	// The function is retried if an account that it read has changed, so it must only read and write keys.
 	return client.Transact(ctx, func(t *kvstore.Transaction) error {
-		from, err := kvstore.AsStrict[int](t.Get(source))
+		from, err := kvstore.As[int](t.Get(source))
 		if err != nil {
 			return err
 		}
@@ -25,9 +25,8 @@ func transfer(ctx context.Context, client *kvstore.Client, source, target string
 			return errPoor
 		}
 		t.Put(source, from.Value-amount)
-		to, err := kvstore.AsStrict[int](t.Get(target))
-		t.Put(target, to.Value+amount)
-		return err
+		t.Add(target, int64(amount)) // reads nothing, so payments to one account do not conflict
+		return nil
 	})
 }
 

@@ -1301,7 +1301,8 @@ type TxnRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The conditions that must all hold for `operations` to run. An empty list always holds.
 	Conditions []*Condition `protobuf:"bytes,1,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// Executed if all conditions hold. Each list may write a key at most once.
+	// Executed if all conditions hold. Each list may write a key at most once, except that up to 100
+	// adds with a `pointer` may share a key. They apply in order, and create one version.
 	Operations []*Operation `protobuf:"bytes,2,rep,name=operations,proto3" json:"operations,omitempty"`
 	// Executed if any condition fails.
 	Otherwise []*Operation `protobuf:"bytes,3,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
@@ -1544,8 +1545,9 @@ func (*Condition_Field) isCondition_Test() {}
 func (*Condition_Lease) isCondition_Test() {}
 
 // A test of one part of a JSON document. Operands are JSON text. Numbers compare exactly as
-// decimals, and strings by code point. Only two numbers or two strings have an order. A missing
-// part, a missing key and a raw value fail every test except `exists: false`.
+// decimals, two RFC 3339 times as instants, and other strings by code point. Only two numbers or
+// two strings have an order. A missing part, a missing key and a raw value fail every test except
+// `exists: false`.
 type FieldTest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The part, as a JSON Pointer (RFC 6901) such as `/address/city`. Empty for the whole document.
@@ -3548,7 +3550,11 @@ type WatchRequest struct {
 	// Replaces each value with an object that maps these JSON Pointers to their parts, such as
 	// `{"/name":"Ada"}`. Missing parts are omitted, and a raw value becomes `{}`. Cannot be combined
 	// with `keys_only`.
-	Fields        []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
+	Fields []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
+	// For the waiters of a lock, so that a release wakes only one of them. A node lines up the queued
+	// watches of a key. The first receives changes at once, and the others at most once per second.
+	// A message has only the key's latest change. Needs `state` and exactly one key.
+	Queued        bool `protobuf:"varint,11,opt,name=queued,proto3" json:"queued,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3651,6 +3657,13 @@ func (x *WatchRequest) GetFields() []string {
 		return x.Fields
 	}
 	return nil
+}
+
+func (x *WatchRequest) GetQueued() bool {
+	if x != nil {
+		return x.Queued
+	}
+	return false
 }
 
 // A batch of changes. Changes to the same key are in order.
@@ -10561,7 +10574,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\a_prefix\"M\n" +
 	"\rCountResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xa4\x02\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xbc\x02\n" +
 	"\fWatchRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\tR\bprefixes\x12\x1b\n" +
@@ -10575,7 +10588,8 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"heartbeats\x12-\n" +
 	"\x06filter\x18\t \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12\x16\n" +
 	"\x06fields\x18\n" +
-	" \x03(\tR\x06fields\"f\n" +
+	" \x03(\tR\x06fields\x12\x16\n" +
+	"\x06queued\x18\v \x01(\bR\x06queued\"f\n" +
 	"\rWatchResponse\x12\x14\n" +
 	"\x05reset\x18\x01 \x01(\bR\x05reset\x12)\n" +
 	"\x06events\x18\x02 \x03(\v2\x11.kvstore.v1.EventR\x06events\x12\x14\n" +
