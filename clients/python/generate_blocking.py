@@ -29,7 +29,12 @@ MODULE_RULES = {
         r"\._load\(\)": "",
     },
     "_history_methods.py": {},
-    "_lock.py": {r"for asyncio": "for the blocking client", r"\bwatch_in_task\b": "watch_in_thread"},
+    "_lock.py": {
+        r"for asyncio": "for the blocking client",
+        r"\bwatch_in_task\b": "watch_in_thread",
+        r"\bAwaitable\[T\]": "T",
+    },
+    "_query_methods.py": {},
     "_session_operations.py": {
         r"(?=from collections\.abc )": "from concurrent.futures import Future\n",
         r"\) -> ([^:]+):": r") -> Future[\1]:",

@@ -6,7 +6,7 @@ from kvstore import Client
 
 with Client() as kv:
     kv.put("examples/settings/color", "red")
-    with kv.cache("examples/settings/", validate=str) as settings:
+    with kv.cache("examples/settings/", str) as settings:
         color = settings.get("examples/settings/color")
         print("at first:", color.json() if color else "no color")
 

@@ -6,8 +6,9 @@ Start several, and kill the holder.
 
 import sys
 import time
+from contextlib import suppress
 
-from kvstore import Client, put
+from kvstore import Client, LockLost, put
 
 LOCK, REPORT = "examples/lock", "examples/report"
 
@@ -16,7 +17,7 @@ def hold(kv: Client, me: str, ttl: int) -> None:
     """Works while it holds the lock, and waits for the lock again after losing it."""
     while True:
         print(f"{me} waits", flush=True)
-        with kv.lock(LOCK, ttl=ttl, value=me) as lock:
+        with suppress(LockLost), kv.lock(LOCK, ttl=ttl, value=me) as lock:
             while not lock.lease.lost:
                 now = time.time()
                 print(f"{me} holds the lock from {now:.3f} until {now + lock.lease.time_left:.3f}", flush=True)

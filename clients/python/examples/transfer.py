@@ -12,7 +12,7 @@ def transfer(kv: Client, source: str, target: str, amount: int) -> None:
         if left < 0:
             raise ValueError(f"{source} has less than {amount}")
         t.put(source, left)
-        t.put(target, balance(t, target) + amount)
+        t.add(target, amount)  # An add reads nothing, so payments to a busy account do not conflict.
 
     kv.transact(move)
 

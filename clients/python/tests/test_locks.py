@@ -8,13 +8,24 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from fake import Act, Fake, answer, refuse
 
-from kvstore import AsyncClient, Change, Client, DeadlineExceeded, Entry, LeaseNotFound, OutcomeUnknown, Unavailable
+from kvstore import (
+    AsyncClient,
+    Change,
+    Client,
+    DeadlineExceeded,
+    Entry,
+    LeaseNotFound,
+    LockLost,
+    OutcomeUnknown,
+    Unavailable,
+)
 from kvstore._locking import HolderTracker
 from kvstore.v1 import kv_pb2
 
@@ -394,3 +405,98 @@ def test_waiter_revokes_only_its_own_abandoned_lease(run: Run, serve: Serve, hol
     )
     run(server.endpoint, lambda kv: call(kv.lock, "a"))
     assert [request.id for request in sent(server, "RevokeLease")] == revoked
+
+
+def test_waiter_keeps_one_queued_watch_and_skips_stale_releases(run: Run, serve: Serve) -> None:
+    ended = threading.Event()
+
+    def watch(request: Any, context: Any) -> Iterator[Any]:
+        context.add_callback(ended.set)
+        # The put after the release at 6 loses to version 9, so the release at 8 is stale.
+        put, deleted = kv_pb2.EVENT_KIND_PUT, kv_pb2.EVENT_KIND_DELETED
+        for kind, version in (put, 5), (deleted, 6), (put, 7), (deleted, 8), (deleted, 10):
+            event = kv_pb2.Event(kind=kind, item=kv_pb2.Item(key="a", version=version, lease=77))
+            yield kv_pb2.WatchResponse(events=[event], token="t")
+        yield kv_pb2.WatchResponse(
+            events=[kv_pb2.Event(kind=put, item=kv_pb2.Item(key="a", version=11, lease=1))], token="t"
+        )
+        ended.wait(PATIENCE_SECONDS)
+
+    async def scenario(kv: Any) -> None:
+        assert (await call(kv.lock, "a")).token == 11
+        await until(ended.is_set)
+
+    lost = [refuse("ABORTED", "VERSION_MISMATCH", actual=version) for version in ("5", "9", "11")]
+    server = lease_server(serve, Put=lost, Watch=[watch, refuse("PERMISSION_DENIED")])
+    run(server.endpoint, scenario)
+    assert len(sent(server, "Put")) == 3
+    assert sum(request.queued for request in sent(server, "Watch")) == 1
+
+
+async def in_block(lock: Any, body: Callable[[], Awaitable[object]]) -> None:
+    if hasattr(lock, "__aenter__"):
+        async with lock:
+            await body()
+    else:
+        with lock:
+            await body()
+
+
+def test_block_raises_if_the_lock_was_lost(run: Run, endpoints: str, key: str) -> None:
+    async def scenario(kv: Any) -> None:
+        async def evict() -> None:
+            await call(kv.revoke_lease, lock.lease.id)
+
+        async def evict_and_fail() -> None:
+            await evict()
+            raise LookupError
+
+        async def evict_and_release() -> None:
+            await evict()
+            await call(lock.release)
+
+        lock = await call(kv.lock, key)
+        with pytest.raises(LockLost) as raised:
+            await in_block(lock, evict)
+        assert (raised.value.code, raised.value.reason, raised.value.metadata) == ("ABORTED", "LOCK_LOST", {"key": key})
+
+        lock = await call(kv.lock, key)
+        with pytest.raises(LookupError):
+            await in_block(lock, evict_and_fail)
+        lock = await call(kv.lock, key)
+        await in_block(lock, evict_and_release)
+        lock = await call(kv.election(key).campaign, 1)
+        await in_block(lock, evict)
+
+    run(endpoints, scenario)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_lease_decides_the_block_if_the_release_fails(run: Run, serve: Serve, is_lost: bool) -> None:
+    async def scenario(kv: Any) -> None:
+        lock = await call(kv.lock, "a", ttl=1 if is_lost else 600)
+        with pytest.raises(LockLost) if is_lost else nullcontext():
+            await in_block(lock, lambda: call(lock.lease.wait_lost, None if is_lost else 0))
+
+    ended = answer(kv_pb2.RenewLeasesResponse(ended=[1]))
+    server = lease_server(serve, Put=[ACQUIRED], Delete=[refuse("INTERNAL", "INTERNAL")], RenewLeases=[ended])
+    run(server.endpoint, scenario)
+
+
+def test_transaction_of_a_lock_needs_the_lock(run: Run, endpoints: str, key: str) -> None:
+    async def scenario(kv: Any) -> None:
+        def transact(function: Callable[[Any], object]) -> Any:
+            async def function_async(t: Any) -> object:
+                return function(t)
+
+            return call(lock.transact, function_async if isinstance(kv, AsyncClient) else function)
+
+        lock = await call(kv.lock, key)
+        await transact(lambda t: t.add(key + "n"))
+        await call(kv.revoke_lease, lock.lease.id)
+        for function in (lambda t: t.add(key + "n")), (lambda t: None):
+            with pytest.raises(LockLost, match=key):
+                await transact(function)
+        assert (await call(kv.get, key + "n")).json() == 1
+
+    run(endpoints, scenario)

@@ -3,10 +3,11 @@
 import asyncio
 import queue
 import threading
+from dataclasses import replace
 from functools import partial
 
 import pytest
-from client_steps import settled
+from client_steps import Person, settled
 
 from kvstore import AsyncClient, Client, Entry, VersionMismatch, put, unchanged
 from kvstore.v1 import kv_pb2
@@ -136,7 +137,14 @@ def test_every_conditional_write_takes_an_entry(kv, endpoints, key, kind):
             for entry in (None, stale):
                 with pytest.raises(VersionMismatch):
                     await settled(write(if_unchanged=entry))
+            with pytest.raises(TypeError, match=r"if_version is None; .*if_unchanged"):
+                await settled(write(if_version=None))
             assert await settled(write(if_unchanged=kv.get(key)))
+
+        kv.put(key, {"name": "Ada", "age": 1, "email": "x"})
+        entry = await settled(target.get(key))
+        await settled(target.put(key, replace(entry.decode(Person), age=2), if_unchanged=entry))
+        assert kv.get(key).json() == {"name": "Ada", "age": 2, "email": "x"}
 
     async def run():
         client = kind(endpoints)

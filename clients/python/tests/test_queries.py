@@ -93,12 +93,22 @@ def test_statistics_are_optional_and_do_not_affect_equality(serve: Serve, open_c
     assert index == kvstore.IndexInfo("i", "", (), 0, "", False, 0, 0, 0, 0)
 
 
+def test_ranges_test_membership(open_client: Open, endpoints: str, key: str) -> None:
+    kv = open_client(endpoints)
+    kv.batch_put({f"{key}{index:04}": {"tags": ["even" if index % 2 == 0 else "odd"]} for index in range(2_100)})
+    tests = [field_contains("/tags", "odd")]
+
+    found = kv.range(prefix=key, filter=tests, reverse=True, limit=3, page_size=2)
+    assert [entry.key[-4:] for entry in found] == ["2099", "2097", "2095"]
+    assert kv.count(prefix=key, filter=iter(tests)) == len(list(kv.scan(prefix=key, filter=tests))) == 1_050
+
+
 def test_misplaced_tests_are_not_sent(serve: Serve, open_client: Open) -> None:
     server = serve(refuse("INTERNAL"))
     kv = open_client(server)
     test: Any = field_contains("/tags", "a")
 
-    for method in (kv.range, kv.scan, kv.list_folder, kv.count, kv.watch, partial(kv.cache, "p")):
+    for method in (kv.list_folder, kv.watch, partial(kv.cache, "p")):
         with pytest.raises(TypeError, match="FieldTest, not MembershipTest"):
             method(filter=[test])
     with pytest.raises(TypeError, match="FieldTest, not MembershipTest"):

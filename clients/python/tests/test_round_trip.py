@@ -1,7 +1,8 @@
-"""What an application stores is what it reads back. `KVSTORE_TEST_SEED` repeats a run of the property test."""
+"""What an application stores is what it reads back. `KVSTORE_TEST_SEED` repeats a run of the property tests."""
 
 from __future__ import annotations
 
+import json
 import os
 import queue
 import random
@@ -15,7 +16,6 @@ import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field
 from pydantic.alias_generators import to_camel
 
-import kvstore
 from kvstore import Client, DecodeError, Entry
 
 
@@ -56,7 +56,6 @@ class Account(BaseModel, alias_generator=pydantic.AliasGenerator(serialization_a
 
 class Admin(Account):
     access_level: int = 1
-    note: str = Field("", exclude=True)
 
 
 @dataclass
@@ -70,6 +69,42 @@ class Circle(Shape):
     radius: Decimal | None = None
     inner: Shape | None = None
     owner: Account | None = None
+
+
+@dataclass
+class Item:
+    name: str
+    weight: float
+
+
+@dataclass
+class Basket:
+    count: int
+    main: Item
+    items: list[Item]
+    by_name: dict[str, Item]
+
+
+class ItemModel(BaseModel):
+    name: str
+    weight: float
+
+
+class BasketModel(BaseModel):
+    count: int
+    main: ItemModel
+    items: list[ItemModel]
+    by_name: dict[str, ItemModel]
+
+
+class ValidatedBasket(BasketModel):
+    count: int = Field(0, ge=0)
+
+
+def seed():
+    chosen = int(os.environ.get("KVSTORE_TEST_SEED", random.randrange(1 << 32)))
+    print(f"KVSTORE_TEST_SEED={chosen}")
+    return chosen
 
 
 class Values:
@@ -99,9 +134,6 @@ class Values:
             parent = rng.choice([Account, Account, Admin])
             self.is_lossy |= parent is Admin
             members["parent_account"] = self.account(parent)
-        if kind is Admin and rng.random() < 0.2:
-            self.is_lossy = True
-            members["note"] = "excluded"
         return kind(**members)
 
     def circle(self):
@@ -123,21 +155,103 @@ def kv(endpoints):
 
 
 def test_random_models_read_back_equal_or_are_rejected(kv, key):
-    seed = int(os.environ.get("KVSTORE_TEST_SEED", random.randrange(1 << 32)))
-    print(f"KVSTORE_TEST_SEED={seed}")
-    values = Values(seed)
-
+    values = Values(seed())
     for _ in range(200):
         value = values.next()
         if values.is_lossy:
             with pytest.raises(ValueError, match="read back"):
-                kv.put(key, kvstore.strict(value))
+                kv.put(key, value)
             continue
 
-        for written in value, kvstore.strict(value):
-            kv.put(key, written)
-            entry = kv.get(key)
-            assert entry.decode(type(value)) == entry.decode(type(value), strict=True) == value
+        kv.put(key, value)
+        entry = kv.get(key)
+        assert entry.decode(type(value)) == entry.decode(type(value), strict=True) == value
+
+
+class Documents:
+    """Generates documents of which `Basket` and `BasketModel` know only some members."""
+
+    def __init__(self, seed):
+        self.rng = random.Random(seed)
+
+    def number(self):
+        rng = self.rng
+        long = Decimal(f"{rng.getrandbits(40)}.{rng.getrandbits(80)}")
+        return rng.choice([long, rng.getrandbits(100), Decimal("1.50"), Decimal("2.5E-30"), 7])
+
+    def unknown(self, depth=0):
+        names = self.rng.sample(["email", "größe", "東京", "a/b~", "Name"], self.rng.randrange(3))
+        return {name: self.anything(depth + 1) for name in names}
+
+    def anything(self, depth):
+        makers = [self.number, lambda: self.rng.choice([None, True, "Zoë", [], {}])]
+        if depth < 3:
+            makers += [lambda: self.unknown(depth), lambda: [self.unknown(depth), self.number()]]
+        return self.rng.choice(makers)()
+
+    def item(self):
+        return self.unknown() | {"name": f"n{self.rng.getrandbits(64)}", "weight": self.number()}
+
+    def basket(self):
+        items = [self.item() for _ in range(self.rng.randrange(1, 5))]
+        known = {"count": self.rng.getrandbits(80), "main": self.item(), "items": items, "by_name": {"é": self.item()}}
+        return known | self.unknown()
+
+
+def change_randomly(rng, basket, document):
+    """Makes the same change to a value and to its document."""
+    new_item = type(basket.main)(name="new", weight=0.5)
+    match rng.randrange(8):
+        case 0:
+            basket.count = document["count"] = basket.count + 1
+        case 1:
+            basket.main.name = document["main"]["name"] = "changed"
+        case 2:
+            basket.by_name["é"].weight = document["by_name"]["é"]["weight"] = 0.25
+        case 3:
+            del basket.by_name["é"], document["by_name"]["é"]
+        case 4:
+            del basket.items[0], document["items"][0]
+        case 5:
+            basket.items.reverse()
+            document["items"].reverse()
+        case 6:
+            basket.items.insert(0, new_item)
+            document["items"].insert(0, {"name": "new", "weight": 0.5})
+        case 7:
+            basket.items[-1].name = document["items"][-1]["name"] = "changed"
+
+
+@pytest.mark.parametrize("kind", [Basket, BasketModel, ValidatedBasket])
+def test_random_updates_keep_all_other_members_and_numbers_or_fail(kv, key, kind):
+    documents = Documents(seed())
+    failures = []
+    for _ in range(150):
+        document = documents.basket()
+        kv.put(key, document)
+        entry = kv.get(key)
+        basket = entry.decode(kind)
+        change_randomly(documents.rng, basket, document)
+
+        try:
+            kv.put(key, basket, if_unchanged=entry)
+        except ValueError as error:
+            failures.append(str(error))
+            assert kv.get(key) == entry
+        else:
+            assert json.loads(kv.get(key).text, parse_float=Decimal) == document
+
+    assert len(failures) < 50
+    assert all(" at /items/" in failure for failure in failures)
+
+
+def test_random_untyped_updates_keep_every_number(kv, key):
+    documents = Documents(seed())
+    for _ in range(50):
+        document = documents.basket()
+        kv.put(key, document)
+        kv.put(key, kv.get(key).json() | {"count": 1})
+        assert json.loads(kv.get(key).text, parse_float=Decimal) == document | {"count": 1}
 
 
 def test_members_under_their_validation_aliases_are_still_read():
@@ -188,3 +302,13 @@ def test_cache_keeps_the_last_valid_value_and_recovers(kv, key):
 
         kv.put(f"{key}a", Straight(a=3))
         assert events.get(timeout=30) == Straight(a=3)
+
+
+def test_typed_cache_accepts_unknown_members_and_its_entries_update(kv, key, caplog):
+    kv.batch_put({f"{key}a": {"a": 1, "email": "x"}, f"{key}b": {"a": 19.99}})
+
+    with kv.cache(key, Straight) as cache:
+        [entry] = cache.entries()
+        kv.put(entry.key, entry.decode(Straight).model_copy(update={"a": 2}), if_unchanged=entry)
+    assert kv.get(f"{key}a").json() == {"a": 2, "email": "x", "kind": "straight", "b": 0}
+    assert f"{key}b" in caplog.text

@@ -2,10 +2,12 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 import pytest
+from client_steps import Person
 from fake import Fake, answer, refuse
 
 from kvstore import (
@@ -144,7 +146,7 @@ def test_txn_without_answer_is_repeated_as_it_was(open_client: Open, serve: Serv
     [
         (lambda: add("a", 1.5), "by must be int, not float"),  # type: ignore[arg-type]
         (lambda: add("a", 2**63), "by is 9223372036854775808; it must be from"),
-        (lambda: has_version("a", None), "version must be int, not NoneType"),  # type: ignore[arg-type]
+        (lambda: has_version("a", None), "version is None; .*if_unchanged"),  # type: ignore[arg-type]
         (lambda: put("a", 1, ttl=-1), "ttl is -1; it must be from 0"),
         (lambda: absent(b"a"), "key must be str, not bytes"),  # type: ignore[arg-type]
     ],
@@ -304,3 +306,76 @@ def test_wait_before_the_next_run_doubles_up_to_its_limit(monkeypatch: pytest.Mo
 @pytest.mark.parametrize(("ttl", "seconds"), [(1.5, 2), (timedelta(microseconds=1), 1), (timedelta(days=1), 86_400)])
 def test_ttl_is_rounded_up(ttl: float | timedelta, seconds: int) -> None:
     assert put("a", 1, ttl=ttl).put.ttl == seconds
+
+
+def test_adds_are_summed_and_read_nothing(open_client: Open, endpoints: str, key: str) -> None:
+    async def pay(t: Any) -> None:
+        for by, pointer in (5, "/balance"), (1, "/payments"), (2, "/balance"):
+            t.add(key + "account", by, pointer=pointer)
+        t.add(key + "total", 3, ttl=600)
+        t.add(key + "total", 4)
+        t.add(key + "replaced")
+        t.put(key + "replaced", "put")
+        kv_elsewhere.txn(do=[add(key + "account", 100, pointer="/balance")])
+
+    kv = open_client(endpoints)
+    with Client(endpoints) as kv_elsewhere:
+        transact(kv, pay)
+    account, replaced, total = kv.range(prefix=key)
+    assert (account.json(), replaced.json(), total.json()) == ({"balance": 107, "payments": 1}, "put", 7)
+    assert total.ttl is not None
+
+
+def test_add_rejects_what_needs_the_sum(open_client: Open, serve: Serve) -> None:
+    async def misuse(t: Any) -> None:
+        t.add("a", 2**63 - 1)
+        t.delete("b")
+        with pytest.raises(ValueError, match="after an add"):
+            await t.get("a")
+        with pytest.raises(ValueError, match="after its put or delete"):
+            t.add("b")
+        with pytest.raises(ValueError, match="with and without a pointer"):
+            t.add("a", pointer="/n")
+        with pytest.raises(ValueError, match="the sum of by is"):
+            t.add("a")
+
+    transact(open_client(serve(store(DONE))), misuse)
+
+
+def test_contention_names_the_keys(open_client: Open, serve: Serve) -> None:
+    conflicts = [kv_pb2.TxnResponse(failed_conditions=failed) for failed in ([0, 2], [2])]
+    respond = store(*conflicts)
+
+    def time_out_in_the_third_run(request: Any, context: Any) -> Any:
+        is_third = len(transactions(server)) == 2 and isinstance(request, kv_pb2.GetRequest)
+        return (refuse("DEADLINE_EXCEEDED", "DEADLINE_EXCEEDED") if is_third else respond)(request, context)
+
+    async def read_all(t: Any) -> None:
+        for key in "abc":
+            await t.get(key)
+
+    server = serve(time_out_in_the_third_run)
+    with pytest.raises(VersionMismatch, match="writers of 'c', 'a' until") as raised:
+        transact(open_client(server), read_all)
+    assert raised.value.metadata == {"key": "c"}
+
+
+def test_put_updates_a_key_that_was_read(open_client: Open, endpoints: str, key: str) -> None:
+    async def update(t: Any) -> None:
+        for name in "abc":
+            person = (await t.get(key + name)).decode(Person)
+            if name == "c":
+                t.delete(key + name)
+            t.put(key + name, replace(person, age=2))
+            if name == "b":
+                await t.get(key + name)
+            t.put(key + name, replace(person, age=3))
+
+    kv = open_client(endpoints)
+    kv.batch_put({key + name: {"name": name, "age": 1, "email": "x"} for name in "abc"})
+    transact(kv, update)
+    assert [(it.json()["age"], it.json().get("email")) for it in kv.range(prefix=key)] == [
+        (3, "x"),
+        (3, "x"),
+        (3, None),
+    ]

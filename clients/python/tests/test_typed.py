@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import pickle
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag
+from http import HTTPStatus
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
 
@@ -84,6 +86,11 @@ class Positive:
     number: pydantic.PositiveInt
 
 
+class Numbers(pydantic.BaseModel):
+    whole: int = 0
+    ratio: float = 0
+
+
 def holder(kind, value):
     return pydantic.create_model("Holder", value=(kind, ...))(value=value)
 
@@ -137,13 +144,13 @@ def test_pydantic_round_trip_keeps_aliases_and_digits():
 def test_custom_pydantic_serializers_apply():
     class Login(pydantic.BaseModel):
         password: pydantic.SecretStr
-        at: Annotated[datetime, pydantic.PlainSerializer(lambda at: at.year, when_used="json")]
+        at: Annotated[datetime, pydantic.PlainSerializer(lambda at: f"{at:%d %B %Y}", when_used="json")]
 
         @pydantic.field_serializer("password", when_used="json")
         def reveal(self, password):
             return password.get_secret_value()
 
-    assert encode(Login(password="p", at=MIDNIGHT)) == '{"password":"p","at":2026}'
+    assert encode(Login(password="p", at=MIDNIGHT)) == '{"password":"p","at":"01 March 2026"}'
 
 
 @pytest.mark.parametrize(
@@ -166,6 +173,12 @@ def test_custom_pydantic_serializers_apply():
         (Line, '{"price":1,"at":"today"}', "/at"),
         (list[Model], '[{"price":1,"at":true}]', "/0/at"),
         (Positive, '{"number":0}', "/number"),
+        (Numbers, '{"whole":19.99}', "/whole"),
+        (Numbers, '{"whole":1.00000000000000000001}', "/whole"),
+        (Numbers, '{"whole":1e-999}', "/whole"),
+        (Numbers, '{"ratio":1e999}', "/ratio"),
+        (list[int], "[1,19.99]", "/1"),
+        (Decimal, "1e99999999999999999999999", ""),
     ],
 )
 def test_mismatch_names_the_key_and_field(kind, text, pointer):
@@ -206,6 +219,63 @@ def test_cycle_is_rejected():
     tree.parent = tree
     with pytest.raises(ValueError, match="contains itself"):
         encode(tree)
+
+
+@pytest.mark.parametrize("number", [str(LONG), "1.10", "5.0", "0.1000000000000000000001", "1E+400", "19.99"])
+@pytest.mark.parametrize("field_kind", [Decimal, Decimal | None, int | Decimal, pydantic.condecimal(ge=0)])
+def test_pydantic_decimal_keeps_its_digits(field_kind, number):
+    kind = pydantic.create_model("Price", values=(list[field_kind], ...))
+    text = f'{{"values":[{number}]}}'
+    assert encode(decode(text, kind)) == text
+
+
+def test_pydantic_integer_does_not_pass_through_a_float():
+    assert decode('{"whole":9007199254740993.0}', Numbers).whole == 9007199254740993
+
+
+@pytest.mark.parametrize(
+    ("text", "kind"),
+    [
+        ("0.1", float),
+        ("4.50", float),
+        ("0.30000000000000004", float),
+        ("1e-07", float),
+        ("1.0000000000000000000000", float),
+        ("0.10000000000000001", Decimal),
+        ("9007199254740993.0", Decimal),
+        ("1e400", Decimal),
+        ("1e-400", Decimal),
+        ("1234567890123456789", int),
+        ("-" + "9" * 40, int),
+    ],
+)
+def test_untyped_read_keeps_every_number(text, kind):
+    entry = Entry("k", 1, text=f"[{text}]")
+    for value in entry.json(), entry.decode(list[Any]):
+        assert type(value[0]) is kind
+        assert Decimal(encode(value)[1:-1]) == Decimal(text)
+
+
+def test_untyped_values_have_the_text_of_the_json_module():
+    value = {"é\n\x7f\u2028": [0.0, -0.0, 1e-7, 1e-4, 1e16, 1e22, 2.5, 10**30, HTTPStatus.OK, True, None], 1: ()}
+    assert encode(value) == json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    assert Entry("k", 1, text='"\\ud800"').json() == "\ud800"
+
+
+def test_filter_compares_times_of_other_writers_as_instants(open_client, endpoints, key):
+    kv = open_client(endpoints)
+    times = [
+        "2026-03-01T01:30:00+02:00",
+        "2026-03-01T00:00:00Z",
+        "2026-03-01T00:00:00.5Z",
+        "2026-02-28T23:00:00.123456789-02:00",
+    ]
+    kv.batch_put({f"{key}{index}": {"at": at} for index, at in enumerate(times)})
+
+    midnight = MIDNIGHT.astimezone(timezone(timedelta(hours=-5)))
+    for comparison, indexes in ("<", "0"), ("==", "1"), (">", "23"):
+        entries = kv.range(prefix=key, filter=[kvstore.field("/at", comparison, midnight)])
+        assert "".join(entry.key[-1] for entry in entries) == indexes
 
 
 @pytest.mark.parametrize("kind", [Line, Model])

@@ -322,3 +322,17 @@ def test_watch_on_a_node_survives_a_cut(open_client: Open, endpoints: str) -> No
         again = open_client(endpoints).watch(prefix=prefix, token=last["token"])
         writer.put(prefix + "d", 5, ttl=60)
         assert next(each.key for each in again if each.key != prefix + "c") == prefix + "d"
+
+
+@pytest.mark.parametrize(("saved", "token", "state"), [("t0", "t0", False), ("", "", True), (None, "", True)])
+def test_resume_starts_with_the_state_only_without_a_token(
+    open_client: Open, serve: Serve, saved: str | None, token: str, state: bool
+) -> None:
+    server = serve(stream(message("a=1", "t1")))
+    kv = open_client(server)
+    with closing(kv.watch(resume=saved)) as changes:
+        next(changes)
+    assert (server.requests[0].token, server.requests[0].state) == (token, state)
+
+    with pytest.raises(ValueError, match="resume excludes token and state"):
+        kv.watch(resume=saved, state=True)

@@ -8,7 +8,7 @@ import zlib
 from dataclasses import dataclass
 from uuid import UUID
 
-from kvstore import Client, DecodeError, strict
+from kvstore import Client, DecodeError
 
 PREFIX = "flags/"
 LOGGER = logging.getLogger(__name__)
@@ -30,17 +30,18 @@ class Flags:
 
     def __init__(self, kv: Client) -> None:
         self._kv = kv
+        # `validate` reads strictly, so that a misspelled member does not silently take its default.
         self._cache = kv.cache(PREFIX, validate=Flag, on_invalid=_report)
 
     def is_on(self, name: str, member: UUID) -> bool:
         entry = self._cache.get(PREFIX + name)
-        flag = entry.decode(Flag, strict=True) if entry else Flag(on=False)
+        flag = entry.decode(Flag) if entry else Flag(on=False)
 
         # A checksum gives a member the same answer in every process, unlike `hash`.
         return flag.on and zlib.crc32(name.encode() + member.bytes) % 100 < flag.percent
 
     def set(self, name: str, flag: Flag) -> None:
-        self._kv.put(PREFIX + name, strict(flag))
+        self._kv.put(PREFIX + name, flag)
 
     def close(self) -> None:
         self._cache.close()

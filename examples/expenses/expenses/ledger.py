@@ -7,9 +7,10 @@ expenses/MEMBER/ID  an Expense
 
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from uuid import UUID, uuid4
 
-from kvstore import Client, Transaction, absent, add, exists, field, put, strict, unchanged
+from kvstore import Client, Transaction, absent, add, exists, field, put
 
 from expenses.models import Expense, Member, Status
 
@@ -26,7 +27,7 @@ class Ledger:
         member = Member(uuid4(), name, email)
         claim = _claim(email)
 
-        if not self._kv.txn(when=[absent(claim)], do=[put(claim, member.id), put(f"members/{member.id}", strict(member))]):
+        if not self._kv.txn(when=[absent(claim)], do=[put(claim, member.id), put(f"members/{member.id}", member)]):
             raise ValueError(f"{email} is taken; use another address")
         return member
 
@@ -42,7 +43,7 @@ class Ledger:
                 raise ValueError(f"{new} is taken; use another address")
 
             t.put(_claim(new), member.id)
-            t.put(f"members/{member.id}", strict(replace(member, email=new)))
+            t.put(f"members/{member.id}", replace(member, email=new))
 
         self._kv.transact(move_claim)
 
@@ -64,7 +65,7 @@ class Ledger:
         member_key = f"members/{member.id}"
 
         # The server does the addition, so concurrent expenses do not conflict.
-        writes = [put(f"expenses/{member.id}/{expense.id}", strict(expense)), add(member_key, cents, pointer="/owed_cents")]
+        writes = [put(f"expenses/{member.id}/{expense.id}", expense), add(member_key, cents, pointer="/owed_cents")]
         if not self._kv.txn(when=[exists(member_key)], do=writes):
             raise ValueError(f"{member.name} has left; sign up again")
         return expense
@@ -73,17 +74,22 @@ class Ledger:
         """Returns the expenses from `start` up to, but excluding, `end`, oldest first."""
         period = [field("/at", ">=", start), field("/at", "<", end)]
         entries = self._kv.query(prefix=f"expenses/{member.id}/", filter=period, order_by="/at")
-        return [entry.decode(Expense, strict=True) for entry in entries]
+        return [entry.decode(Expense) for entry in entries]
 
     def pay(self, member: Member) -> int:
         """Marks the open expenses as paid, and returns their sum. Concurrent calls pay each expense only once."""
-        total = 0
-        for entry in self._kv.range(prefix=f"expenses/{member.id}/", filter=[field("/status", "==", Status.OPEN)]):
-            paid = replace(entry.decode(Expense, strict=True), status=Status.PAID)
-            writes = [put(entry.key, strict(paid)), add(f"members/{member.id}", -paid.cents, pointer="/owed_cents")]
-            if self._kv.txn(when=[unchanged(entry.key, entry)], do=writes):
-                total += paid.cents
-        return total
+
+        def settle(t: Transaction, key: str) -> int:
+            entry = t.get(key)
+            if entry is None or (expense := entry.decode(Expense)).status is not Status.OPEN:
+                return 0
+
+            t.put(key, replace(expense, status=Status.PAID))
+            t.add(f"members/{member.id}", -expense.cents, pointer="/owed_cents")
+            return expense.cents
+
+        entries = self._kv.range(prefix=f"expenses/{member.id}/", filter=[field("/status", "==", Status.OPEN)], keys_only=True)
+        return sum(self._kv.transact(partial(settle, key=entry.key)) for entry in entries)
 
 
 def _claim(email: str) -> str:
@@ -92,7 +98,7 @@ def _claim(email: str) -> str:
 
 def _find(t: Transaction, email: str) -> Member:
     claim = t.get(_claim(email))
-    entry = t.get(f"members/{claim.decode(UUID, strict=True)}") if claim else None
+    entry = t.get(f"members/{claim.decode(UUID)}") if claim else None
     if entry is None:
         raise ValueError(f"no member has the address {email}; sign up first")
-    return entry.decode(Member, strict=True)
+    return entry.decode(Member)

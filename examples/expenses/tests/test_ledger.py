@@ -60,3 +60,15 @@ def test_each_expense_is_paid_once(ledger):
 
         assert sum(pool.map(ledger.pay, [ada] * 4)) == 80
     ledger.leave(ada.email)
+
+
+def test_updates_keep_the_members_of_a_newer_release(ledger, kvstore_client):
+    ada = ledger.sign_up("Ada", "a@example.com")
+    expense = ledger.spend(ada, "Tea", 450, MARCH)
+    keys = [f"members/{ada.id}", f"expenses/{ada.id}/{expense.id}"]
+    for key in keys:
+        kvstore_client.merge_patch(key, {"currency": "EUR"})
+
+    ledger.change_email("a@example.com", "b@example.com")
+    assert ledger.pay(ada) == 450
+    assert [entry.json()["currency"] for entry in kvstore_client.batch_get(keys)] == ["EUR", "EUR"]

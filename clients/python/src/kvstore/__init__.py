@@ -14,6 +14,7 @@ from kvstore._aio_lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvstore._aio_session import AsyncSession
 from kvstore._cache import AsyncCache, Cache
 from kvstore._client import Client
+from kvstore._entry import Entry
 from kvstore._field_expressions import as_time, descending, each, nocase
 from kvstore._fields import (
     Comparison,
@@ -31,11 +32,10 @@ from kvstore._history import HistoryOperation, HistoryPolicy, KeyVersion
 from kvstore._keep_alive import AsyncLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Leadership, Lock
-from kvstore._operations import Consistency, Entry, ShardStats, Stats
+from kvstore._operations import Consistency, ShardStats, Stats
 from kvstore._queries import IndexInfo, QueryPage, QueryPlan
 from kvstore._rollback import RollbackPlan, RollbackStep
 from kvstore._session import Session
-from kvstore._strict import strict
 from kvstore._transact import AsyncTransaction, Transaction
 from kvstore._txn import (
     OperationResult,
@@ -71,6 +71,7 @@ from kvstore.errors import (
     KeyNotFound,
     KvError,
     LeaseNotFound,
+    LockLost,
     OutcomeUnknown,
     Overloaded,
     PatchFailed,
@@ -119,6 +120,7 @@ __all__ = [
     "LeaseInfo",
     "LeaseNotFound",
     "Lock",
+    "LockLost",
     "OperationResult",
     "OutcomeUnknown",
     "Overloaded",
@@ -170,7 +172,6 @@ __all__ = [
     "put",
     "put_raw",
     "put_text",
-    "strict",
     "touch",
     "unchanged",
 ]

@@ -3,26 +3,32 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
 from kvstore import _green as green
 from kvstore._arguments import Ttl
+from kvstore._entry import Entry
 from kvstore._keep_alive import AsyncLease
 from kvstore._locking import CLEANUP_SECONDS, POLL_SECONDS, Acquisition, HolderTracker
-from kvstore._operations import GET_RING, Entry
+from kvstore._operations import GET_RING
 from kvstore._revocation import watch_in_task
+from kvstore._transact import AsyncTransaction
 from kvstore._txn import has_version
-from kvstore.errors import KvError, VersionMismatch
+from kvstore.errors import KvError, VersionMismatch, lock_lost
 
 if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
 
 
 class AsyncLock:
-    """A held lock, created by `AsyncClient.lock`. Call `release`, or use `async with`."""
+    """A held lock, created by `AsyncClient.lock`. Call `release`, or use `async with`.
+
+    Its block raises `LockLost` if the lock did not last until the block's end, unless the block itself raises or has
+    called `release`.
+    """
 
     def __init__(self, client: AsyncClient, name: str, token: int, lease: AsyncLease) -> None:
         self._client = client
@@ -34,32 +40,61 @@ class AsyncLock:
         self.guard = has_version(name, token)
         #: The lock's own lease. Stop working when it is lost.
         self.lease = lease
+        self._is_released = False
 
     async def __aenter__(self) -> AsyncLock:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        if self._is_released:
+            return
+
+        was_held = not self.lease.lost
         # The lock expires anyway, and an error here would hide the block's own outcome.
         with suppress(KvError):
-            await self.release()
+            was_held = await self._release(None)
+        if not was_held and kind is None:
+            raise lock_lost(self.name, "another holder may have run during the block")
+
+    async def transact[T](
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        comment: str | None = None,
+        timeout: float | None = None,
+    ) -> T:
+        """Like `AsyncClient.transact`, but writes nothing and raises `LockLost` unless the lock is still held."""
+        return await self._client._transact(function, self.guard, comment, timeout)
 
     async def release(self, *, timeout: float | None = None) -> None:
         """Releases the lock if it is still held. After an error, the lock expires with its lease."""
+        await self._release(timeout)
+
+    async def _release(self, timeout: float | None) -> bool:
+        """Returns whether the lock was held until now."""
+        self._is_released = True
         if self.lease._closed or self._client._endpoints.closed:
-            return
+            return False
+
         self.lease._stop()
         try:
-            with suppress(VersionMismatch):
-                await self._client.delete(self.name, if_version=self.token, timeout=timeout)
+            await self._client.delete(self.name, if_version=self.token, timeout=timeout)
+        except VersionMismatch:
+            return False
         finally:
             await _discard(self.lease)
+        return True
 
 
 class AsyncLeadership(AsyncLock):
-    """The lock that an election's leader holds."""
+    """The lock that an election's leader holds. Its block never raises `LockLost`, because it usually runs until the loss."""
 
     async def __aenter__(self) -> AsyncLeadership:
         return self
+
+    async def __aexit__(self, *_: object) -> None:
+        with suppress(KvError):
+            await self.release()
 
     async def resign(self, *, timeout: float | None = None) -> None:
         """Releases the lock, so that another candidate becomes the leader."""
@@ -113,24 +148,33 @@ async def acquire(client: AsyncClient, acquisition: Acquisition) -> AsyncLock:
 
 async def _compete(client: AsyncClient, acquisition: Acquisition, lease: AsyncLease) -> int:
     """Tries to create the key whenever it is absent. Returns the fencing token."""
-    while True:
+    tracker = acquisition.tracker()
+
+    async def put() -> int | None:
         lease.check()
         try:
             return await client._run(acquisition.put(lease.id), acquisition.call_timeout())
-        except VersionMismatch:
+        except VersionMismatch as mismatch:
             if not acquisition.waits:
                 raise
+            tracker.lost_race(mismatch)
+            return None
 
-        holders = _poll(client, acquisition) if green.streams_block() else _holders(client, acquisition.tracker())
+    while (token := await put()) is None:
+        # The watch outlasts lost races, because a new one would be the last in the node's queue.
+        holders = _poll(client, acquisition) if green.streams_block() else _holders(client, tracker)
         async with aclosing(holders):
             async for holder in holders:
                 if holder is None:
-                    break
+                    if (token := await put()) is not None:
+                        return token
+                    continue
                 if holder.lease == lease.id:
                     return holder.version  # A delayed attempt of the put was applied.
                 if holder.lease is not None and holder.lease in acquisition.abandoned:
                     await client.revoke_lease(holder.lease, timeout=acquisition.call_timeout())
                 acquisition.blocked_by(holder)
+    return token
 
 
 async def _holders(client: AsyncClient, tracker: HolderTracker) -> AsyncGenerator[Entry | None]:

@@ -7,8 +7,9 @@ from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
+from kvstore._entry import Entry
 from kvstore._leases import LeaseInfo
-from kvstore._operations import UNSET, Consistency, Entry, Operation, Unset
+from kvstore._operations import UNSET, Consistency, Operation, Unset
 
 
 class AsyncSessionOperations(ABC):
@@ -25,16 +26,23 @@ class AsyncSessionOperations(ABC):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
         """Stores a JSON-serializable value, like `AsyncClient.put`. Returns the key's new version."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put(
-            key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key,
+            value,
+            ttl=ttl,
+            keep_ttl=keep_ttl,
+            lease=lease,
+            if_version=version,
+            request_id=request_id,
+            read=if_unchanged,
         )
         return await self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
@@ -46,16 +54,16 @@ class AsyncSessionOperations(ABC):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
         """Stores encoded JSON text, like `AsyncClient.put_text`. Returns the key's new version."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_text(
-            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=version, request_id=request_id
         )
         return await self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
@@ -67,16 +75,16 @@ class AsyncSessionOperations(ABC):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
         """Stores arbitrary bytes, like `AsyncClient.put_raw`. Returns the key's new version."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_raw(
-            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=version, request_id=request_id
         )
         return await self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
@@ -91,13 +99,13 @@ class AsyncSessionOperations(ABC):
         key: str,
         ttl: Ttl | None,
         *,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> int:
         """Sets a key's TTL, or removes it with `None`, like `AsyncClient.touch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(operations.touch(key, ttl, if_version, request_id))
+        version = operations.expected_version(key, if_version, if_unchanged)
+        return await self._run(operations.touch(key, ttl, version, request_id))
 
     async def merge_patch(
         self,
@@ -105,15 +113,15 @@ class AsyncSessionOperations(ABC):
         patch: object,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
         """Atomically applies a JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        operation = operations.patch(key, "merge", text, create, version, request_id)
         return await self._run(operation.with_comment(comment))
 
     async def merge_patch_text(
@@ -122,14 +130,14 @@ class AsyncSessionOperations(ABC):
         text: str,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch_text`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.patch(key, "merge", text, create, version, request_id)
         return await self._run(operation.with_comment(comment))
 
     async def json_patch(
@@ -138,15 +146,15 @@ class AsyncSessionOperations(ABC):
         patch: Sequence[Mapping[str, object]],
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
         """Atomically applies a JSON Patch (RFC 6902), like `AsyncClient.json_patch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        operation = operations.patch(key, "json_patch", text, create, version, request_id)
         return await self._run(operation.with_comment(comment))
 
     async def json_patch_text(
@@ -155,28 +163,28 @@ class AsyncSessionOperations(ABC):
         text: str,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902), like `AsyncClient.json_patch_text`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.patch(key, "json_patch", text, create, version, request_id)
         return await self._run(operation.with_comment(comment))
 
     async def delete(
         self,
         key: str,
         *,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> bool:
         """Deletes one key, like `AsyncClient.delete`. Returns whether it existed."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.delete(key, if_version=if_version, request_id=request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.delete(key, if_version=version, request_id=request_id)
         return await self._run(operation.with_comment(comment))
 
     async def batch_put(

@@ -12,10 +12,12 @@ import grpc
 import grpc.aio
 
 from kvstore._channels import Stub
+from kvstore._entry import Entry
 from kvstore._fork import FORKS
 from kvstore._hedging import Superseded, Wait
 from kvstore._locking import advertised_ttl
-from kvstore._operations import GET_RING, Entry, Operation, Pages, Walk
+from kvstore._operations import GET_RING, Operation, Pages
+from kvstore._pages import Walk
 from kvstore._pipeline import RESPONSES, LoopPipeline, PipelinedError, is_instrumented, response_of
 from kvstore._retry import Attempts
 from kvstore._scan import Scan
@@ -145,7 +147,7 @@ async def items[T](client: AsyncClient, pages: Pages[T], timeout: float) -> Asyn
             yield item
 
 
-async def scan(client: AsyncClient, walk: Walk, timeout: float | None) -> AsyncGenerator[Entry]:
+async def scan(client: AsyncClient, walk: Walk[Any], timeout: float | None) -> AsyncGenerator[Entry]:
     """Yields the entries of a scan. `timeout` covers all of its pages."""
     state, turn = Scan(walk, timeout), Turn()
     while not state.finished:

@@ -7,7 +7,7 @@ from datetime import timedelta
 from numbers import Real
 from typing import Any
 
-from kvstore._encoding import encode
+from kvstore._writes import checked_text
 
 #: A time to live: seconds, or a `timedelta`. It is rounded up to whole seconds.
 Ttl = float | timedelta
@@ -150,9 +150,14 @@ def mapping(name: str, values: object) -> list[tuple[str, Any]]:
 
 
 def json_text(name: str, value: object) -> str:
-    """Encodes `value` as JSON text, or raises if it is not serializable."""
+    """Encodes `value` as JSON text, or raises rather than lose content."""
+    return json_bytes(name, value).decode()
+
+
+def json_bytes(name: str, value: object) -> bytes:
+    """Like `json_text`, but in UTF-8."""
     try:
-        return encode(value)
+        return checked_text(value)
     except TypeError as error:
         hint = "; put_raw stores bytes" if isinstance(value, (bytes, bytearray, memoryview)) else ""
         raise TypeError(f"{name} cannot be written as JSON: {error}{hint}") from error

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 from kvstore import _arguments as arguments
 from kvstore import _deferred as deferred
 from kvstore import _green as green
+from kvstore._entry import Entry
 from kvstore._fork import FORKS
 from kvstore._locking import LOGGER
 from kvstore._loops import check_loop
 from kvstore._mirror import CacheOptions, Mirror, Update
-from kvstore._operations import Entry
 from kvstore.errors import DeadlineExceeded
 
 if TYPE_CHECKING:

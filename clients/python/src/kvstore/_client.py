@@ -7,26 +7,25 @@ import os
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
-from kvstore import _queries as queries
 from kvstore import _transport as transport
-from kvstore._aggregates import AggregateGroup, AggregatePages
 from kvstore._arguments import Ttl
 from kvstore._cache import Cache
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
+from kvstore._entry import Entry
 from kvstore._history_methods import HistoryMethods
 from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
 from kvstore._locking import Acquisition
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange, OnInvalid
-from kvstore._operations import UNSET, Consistency, CountPages, Entry, FolderPages, Operation, Pages, Stats, Unset, Walk
-from kvstore._queries import IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
-from kvstore._readiness import BuildWait
+from kvstore._operations import UNSET, Consistency, Operation, Pages, Stats, Unset
+from kvstore._pages import Walk
+from kvstore._query_methods import QueryMethods
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
 from kvstore._session import Session
@@ -35,15 +34,15 @@ from kvstore._transact import Runs, Transaction
 from kvstore._transport import Interceptor
 from kvstore._txn import TxnResult, txn
 from kvstore._watch import Change, Watching
-from kvstore.errors import KvError, VersionMismatch
-from kvstore.v1.kv_pb2 import Condition, FieldTest, MembershipTest
+from kvstore.errors import VersionMismatch
+from kvstore.v1.kv_pb2 import Condition, FieldTest
 from kvstore.v1.kv_pb2 import Operation as TxnOperation
 
 if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 
-class Client(HistoryMethods):
+class Client(QueryMethods, HistoryMethods):
     """A thread-safe kvstore client that connects on first use. Call `close`, or use it as a context manager.
 
     Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
@@ -123,7 +122,7 @@ class Client(HistoryMethods):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
@@ -139,16 +138,24 @@ class Client(HistoryMethods):
         if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
         `VersionMismatch`.
         if_unchanged: like `if_version`, but takes the result of a `get` of this key: its entry, or `None` if the key
-        must still be missing.
+        must still be missing. If the entry was decoded, the put keeps the members that the type does not know, and the
+        digits of each unchanged number, or else raises `ValueError`.
         if_exists: write only if the key exists, or else raise `KeyNotFound`.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
         comment: a comment for the key history, 1 to 256 bytes. The write fails if no history policy covers the key.
         timeout: the time limit in seconds for this call, including its retries.
         """
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put(
-            key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key,
+            value,
+            ttl=ttl,
+            keep_ttl=keep_ttl,
+            lease=lease,
+            if_version=version,
+            request_id=request_id,
+            read=if_unchanged,
         )
         return self._run(operation.with_if_exists(if_exists).with_comment(comment), timeout)
 
@@ -160,7 +167,7 @@ class Client(HistoryMethods):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
@@ -168,9 +175,9 @@ class Client(HistoryMethods):
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores already encoded JSON text byte for byte."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_text(
-            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=version, request_id=request_id
         )
         return self._run(operation.with_if_exists(if_exists).with_comment(comment), timeout)
 
@@ -182,7 +189,7 @@ class Client(HistoryMethods):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
@@ -190,9 +197,9 @@ class Client(HistoryMethods):
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores arbitrary bytes."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_raw(
-            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=version, request_id=request_id
         )
         return self._run(operation.with_if_exists(if_exists).with_comment(comment), timeout)
 
@@ -217,7 +224,7 @@ class Client(HistoryMethods):
         key: str,
         ttl: Ttl | None,
         *,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
@@ -226,8 +233,8 @@ class Client(HistoryMethods):
 
         It detaches the key from its lease, and watchers receive no event. A missing key raises `KeyNotFound`.
         """
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.touch(key, ttl, if_version, request_id), timeout)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        return self._run(operations.touch(key, ttl, version, request_id), timeout)
 
     def merge_patch(
         self,
@@ -235,7 +242,7 @@ class Client(HistoryMethods):
         patch: object,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
@@ -247,9 +254,9 @@ class Client(HistoryMethods):
 
         create: treat a missing key as `{}` instead of raising `KeyNotFound`.
         """
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        operation = operations.patch(key, "merge", text, create, version, request_id)
         return self._run(operation.with_comment(comment), timeout)
 
     def merge_patch_text(
@@ -258,15 +265,15 @@ class Client(HistoryMethods):
         text: str,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396). See `merge_patch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.patch(key, "merge", text, create, version, request_id)
         return self._run(operation.with_comment(comment), timeout)
 
     def json_patch(
@@ -275,7 +282,7 @@ class Client(HistoryMethods):
         patch: Sequence[Mapping[str, object]],
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
@@ -287,9 +294,9 @@ class Client(HistoryMethods):
 
         create: treat a missing key as `{}` instead of raising `KeyNotFound`.
         """
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        operation = operations.patch(key, "json_patch", text, create, version, request_id)
         return self._run(operation.with_comment(comment), timeout)
 
     def json_patch_text(
@@ -298,30 +305,30 @@ class Client(HistoryMethods):
         text: str,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902). See `json_patch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.patch(key, "json_patch", text, create, version, request_id)
         return self._run(operation.with_comment(comment), timeout)
 
     def delete(
         self,
         key: str,
         *,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
         timeout: float | None = None,
     ) -> bool:
         """Deletes one key and returns whether it existed. See `put` for the conditions."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.delete(key, if_version=if_version, request_id=request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.delete(key, if_version=version, request_id=request_id)
         return self._run(operation.with_comment(comment), timeout)
 
     def delete_range(
@@ -410,379 +417,38 @@ class Client(HistoryMethods):
         **The function may run several times**: it is rerun whenever another client has changed a key that it read, so
         it must have no other side effects. It sees its own writes. They are committed when it returns, and discarded
         if it raises. Returning while other code still waits for one of its reads raises `RuntimeError`, as does any
-        later use of the transaction.
+        later use of the transaction. A put of a key that the function has read is an update, as with `if_unchanged`.
 
         comment: a comment for the history of the written keys; see `put`.
-        timeout: the time limit in seconds for all runs. If conflicts persist until then, raises `VersionMismatch`.
+        timeout: the time limit in seconds for all runs. If conflicts persist until then, raises a `VersionMismatch`
+        that names the contended keys.
         """
+        return self._transact(function, None, comment, timeout)
+
+    def _transact[T](
+        self, function: Callable[[Transaction], T], guard: Condition | None, comment: str | None, timeout: float | None
+    ) -> T:
         runs = Runs(self._timeout if timeout is None else timeout)
+
+        def read(key: str) -> Entry | None:
+            with runs.reading():
+                return self.get(key, timeout=runs.time_left())
+
+        def validate(operation: Operation[TxnResult] | None) -> bool:
+            return operation is None or runs.passed(operation, self._run(operation, runs.time_left()), guard)
+
         while True:
-            transaction = Transaction(lambda key: self.get(key, timeout=runs.time_left()))
+            transaction = Transaction(read, guard)
             try:
                 result = transaction._run(function)
             except Exception:
                 # The exception may result from inconsistent reads, so raise it only if the reads validate.
-                if transaction.failure or self._counts(transaction.ended(well=False), runs):
+                if transaction.failure or validate(transaction.ended(well=False)):
                     raise
             else:
-                if self._counts(transaction.ended(well=True, comment=comment), runs):
+                if validate(transaction.ended(well=True, comment=comment)):
                     return result
             time.sleep(runs.wait())
-
-    def _counts(self, ended: Operation[TxnResult] | None, runs: Runs) -> bool:
-        return ended is None or (self._run(ended, runs.time_left())).succeeded
-
-    def range(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-        keys_only: bool = False,
-        filter: Iterable[FieldTest] = (),
-        fields: Iterable[str] = (),
-        page_size: int | None = None,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> Generator[Entry]:
-        """Iterates in order over the keys with `prefix` from `start` up to, but excluding, `end`. Fetches pages on
-        demand.
-
-        limit: the maximum total number of entries.
-        reverse: return keys in descending order.
-        keys_only: omit the values.
-        filter: return only the documents that pass all of these tests, such as `[field("/age", ">=", 18)]`.
-        fields: replace each value with an object that maps these JSON Pointers to their parts.
-        page_size: the number of entries per page. Defaults to the server's page size.
-        consistency: with "snapshot", all pages are read at one point in time.
-        timeout: the time limit in seconds for each page.
-        """
-        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return self._paged_items(walk, timeout)
-
-    def list_folder(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        delimiter: str = "/",
-        limit: int | None = None,
-        reverse: bool = False,
-        keys_only: bool = False,
-        filter: Iterable[FieldTest] = (),
-        fields: Iterable[str] = (),
-        page_size: int | None = None,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> Generator[Entry | str]:
-        """Like `range`, but lists one folder level.
-
-        Keys that contain `delimiter` after `prefix` are replaced by their common prefix, a `str` that ends with the
-        delimiter. Prefixes count towards `limit`, and `filter` applies only to entries.
-        """
-        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return self._paged_items(FolderPages(walk, delimiter), timeout)
-
-    def count(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        filter: Iterable[FieldTest] = (),
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> int:
-        """Counts the keys that `range` would return. The server counts in pages, and `timeout` applies to each page."""
-        pages, total = CountPages(prefix, start, end, filter, consistency), 0
-        while not pages.finished:
-            total += self._run(pages.page(), timeout)
-        return total
-
-    def scan(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-        keys_only: bool = False,
-        filter: Iterable[FieldTest] = (),
-        fields: Iterable[str] = (),
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> Generator[Entry]:
-        """Like `range`, but reads one state of the store, as an export needs.
-
-        A result of more than one page is read from a snapshot, which the scan renews while the loop takes entries. If
-        the snapshot is lost, for example after a minute without a request, the scan raises a `KvError` with the reason
-        SNAPSHOT_GONE. Use `range` if the loop must continue in a newer state.
-
-        consistency: "snapshot" takes a snapshot even for one page. With "stale" or "lease", each page has its own state.
-        timeout: the time limit in seconds for the whole scan. Without it, the client's timeout applies to each page.
-        """
-        walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
-        return transport.scan(self, walk, None if timeout is None else arguments.timeout(timeout))
-
-    def query(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        filter: Iterable[FieldTest | MembershipTest] = (),
-        order_by: str | None = None,
-        sort: Iterable[str] = (),
-        ignore_case: Iterable[str] = (),
-        as_time: Iterable[str] = (),
-        index: str | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        keys_only: bool = False,
-        fields: Iterable[str] = (),
-        page_size: int | None = None,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> Generator[Entry]:
-        """Like `range`, but can also order by fields and test membership.
-
-        filter: field tests, and the membership tests `field_contains`, `field_contains_any` and `field_one_of`.
-        order_by: order by the part at this JSON Pointer, and then by key. Without a suitable index, it raises a
-        `KvError` with code FAILED_PRECONDITION, whose `metadata` has the `command` that creates the index, or the name
-        of the `index` that is still building.
-        as_time: the JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An operand is
-        such a string, or a `datetime` with a time zone.
-        sort: like `order_by`, which it excludes, but with up to four fields, such as `["-/total", "/name"]`, where "-"
-        means descending. Ties are in key order, in the direction of the last field.
-        ignore_case: the JSON Pointers whose strings the tests and the ordering compare case-folded.
-        index: use this index instead of the planner's choice, and fail if the index cannot serve the query.
-        """
-        request = queries.request(
-            prefix,
-            start,
-            end,
-            filter,
-            consistency,
-            order_by=order_by,
-            sort=sort,
-            ignore_case=ignore_case,
-            as_time=as_time,
-            index=index,
-            reverse=reverse,
-            keys_only=keys_only,
-            fields=fields,
-        )
-        return self._paged_items(QueryPages(request, limit, page_size), timeout)
-
-    def query_page(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        filter: Iterable[FieldTest | MembershipTest] = (),
-        order_by: str | None = None,
-        sort: Iterable[str] = (),
-        ignore_case: Iterable[str] = (),
-        as_time: Iterable[str] = (),
-        index: str | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        keys_only: bool = False,
-        fields: Iterable[str] = (),
-        page_token: str | None = None,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> QueryPage:
-        """Reads one page of a `query`, for example to serve one page of a web application.
-
-        limit: the maximum number of entries in the page. Defaults to the server's page size.
-        page_token: the `next_page_token` of the previous page of the same query.
-        """
-        request = queries.request(
-            prefix,
-            start,
-            end,
-            filter,
-            consistency,
-            order_by=order_by,
-            sort=sort,
-            ignore_case=ignore_case,
-            as_time=as_time,
-            index=index,
-            reverse=reverse,
-            keys_only=keys_only,
-            fields=fields,
-            limit=limit,
-            page_token=page_token,
-        )
-        return self._run(queries.page(request), timeout)
-
-    def query_count(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        filter: Iterable[FieldTest | MembershipTest] = (),
-        order_by: str | None = None,
-        sort: Iterable[str] = (),
-        ignore_case: Iterable[str] = (),
-        as_time: Iterable[str] = (),
-        index: str | None = None,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> int:
-        """Counts the entries that `query` would return. `timeout` applies to each page."""
-        request = queries.request(
-            prefix,
-            start,
-            end,
-            filter,
-            consistency,
-            order_by=order_by,
-            sort=sort,
-            ignore_case=ignore_case,
-            as_time=as_time,
-            index=index,
-        )
-
-        pages = QueryCountPages(request)
-        total = 0
-        while not pages.finished:
-            total += self._run(pages.page(), timeout)
-        return total
-
-    def aggregate(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        filter: Iterable[FieldTest | MembershipTest] = (),
-        fields: Iterable[str] = (),
-        group_by: str | None = None,
-        ignore_case: Iterable[str] = (),
-        as_time: Iterable[str] = (),
-        index: str | None = None,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> list[AggregateGroup]:
-        """Counts and totals the documents that `query` would return.
-
-        fields: up to eight JSON Pointers, whose sum, minimum, maximum and average to compute.
-        group_by: return one group for each value at this JSON Pointer, in the order of the values. Without it, there
-        is exactly one group.
-        timeout: applies to each page.
-        """
-        request = queries.request(
-            prefix,
-            start,
-            end,
-            filter,
-            consistency,
-            ignore_case=ignore_case,
-            as_time=as_time,
-            index=index,
-            fields=fields,
-        )
-
-        pages = AggregatePages(request, group_by)
-        while True:
-            groups = self._run(pages.page(), timeout)
-            if pages.finished:
-                return groups
-
-    def explain(
-        self,
-        *,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        filter: Iterable[FieldTest | MembershipTest] = (),
-        order_by: str | None = None,
-        sort: Iterable[str] = (),
-        ignore_case: Iterable[str] = (),
-        as_time: Iterable[str] = (),
-        index: str | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-        keys_only: bool = False,
-        fields: Iterable[str] = (),
-        page_size: int | None = None,
-        consistency: Consistency = "linearizable",
-        timeout: float | None = None,
-    ) -> QueryPlan:
-        """Reads the first page of a `query`, and returns how the page was read."""
-        request = queries.request(
-            prefix,
-            start,
-            end,
-            filter,
-            consistency,
-            order_by=order_by,
-            sort=sort,
-            ignore_case=ignore_case,
-            as_time=as_time,
-            index=index,
-            reverse=reverse,
-            keys_only=keys_only,
-            fields=fields,
-        )
-        return self._run(QueryPages(request, limit, page_size).explain(), timeout)
-
-    def create_index(
-        self,
-        name: str,
-        *,
-        prefix: str | None = None,
-        pattern: str | None = None,
-        fields: Iterable[str],
-        segments: int | None = None,
-        delimiter: str | None = None,
-        wait: bool = True,
-        timeout: float | None = None,
-    ) -> IndexInfo:
-        """Creates a secondary index of the keys with `prefix`, and waits until it is ready. Needs the admin permission.
-
-        Repeating the call is not an error, but a different definition with the same name is. The server's warning about
-        a probable mistake, such as a "*" in `prefix`, goes to the logger "kvstore".
-
-        pattern: replaces `prefix` and `segments`. A segment "*" stands for any one segment, as in "tenants/*/orders/",
-        and the index serves ranges within one matching prefix.
-        fields: one to four JSON Pointers or results of `descending`, `nocase` and `each`.
-        segments, delimiter: partition the index by this many leading key segments, each of which ends with
-        `delimiter` ("/" by default). The index then serves only ranges within one partition.
-        wait: with false, return while the index is still building.
-        timeout: the time limit in seconds, including the wait. Without it, the client's timeout applies to each
-        request, and the wait is unlimited. The build continues after a timeout.
-        """
-        waits = arguments.flag("wait", wait)
-        build = BuildWait("index", name, timeout)
-        index = self._run(queries.create_index(name, prefix, pattern, fields, segments, delimiter), timeout)
-
-        while waits and not index.ready:
-            time.sleep(build.delay())
-            poll_timeout = build.time_left(self._timeout)
-            try:
-                indexes = self.list_indexes(timeout=poll_timeout)
-            except KvError as error:
-                build.poll_failed(error)
-            else:
-                index = build.find({each.name: each for each in indexes})
-        return index
-
-    def list_indexes(self, *, timeout: float | None = None) -> list[IndexInfo]:
-        """Lists the indexes that the user can query, in name order, with their build progress, size and use."""
-        return self._run(queries.list_indexes(), timeout)
-
-    def drop_index(self, name: str, *, timeout: float | None = None) -> bool:
-        """Drops an index, or cancels its build. Returns whether the index existed. Needs the admin permission."""
-        return self._run(queries.drop_index(name), timeout)
 
     def watch(
         self,
@@ -791,6 +457,7 @@ class Client(HistoryMethods):
         prefix: str | Iterable[str] | None = None,
         start: str | None = None,
         end: str | None = None,
+        resume: str | Unset | None = UNSET,
         token: str | None = None,
         state: bool = False,
         keys_only: bool = False,
@@ -805,6 +472,8 @@ class Client(HistoryMethods):
         the stream.
 
         prefix: one key prefix, or several.
+        resume: a saved token to continue after. If it is empty or `None`, the watch starts with the state. It excludes
+        `token` and `state`.
         token: resume after a `Change` from an earlier watch of the same keys.
         state: first send the current state of the keys as puts. Cannot be combined with a token.
         keys_only: omit the values.
@@ -813,6 +482,10 @@ class Client(HistoryMethods):
         progress: also yield a "progress" change when the initial state is complete and for each new token.
         """
         self._endpoints.check()
+        if not isinstance(resume, Unset):
+            if token is not None or state:
+                raise ValueError("resume excludes token and state; pass only resume")
+            token, state = resume, not arguments.optional_text("resume", resume)
         return self._watch(
             Watching(keys, prefix, start, end, token, state, keys_only, progress, filter=filter, fields=fields)
         )
@@ -823,6 +496,7 @@ class Client(HistoryMethods):
     def cache(
         self,
         prefix: str,
+        kind: object = None,
         *,
         filter: Iterable[FieldTest] = (),
         max_keys: int = MAX_KEYS,
@@ -834,18 +508,19 @@ class Client(HistoryMethods):
     ) -> Cache:
         """Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed.
 
+        kind: a type that each value must fit, as in `decode`. The cache ignores any other value, so the key keeps its
+        last valid entry, if it had one.
         filter: cache only the documents that pass all of these tests.
         max_keys, max_bytes: bounds on the entries, and on the size of their keys and values. A cache never evicts: if
         it would exceed a bound, it fails with the reason CACHE_TOO_LARGE.
         on_change: called with the key, its previous entry and its current entry after each change, but not for the
         initial state. A slow callback delays the cache, and an exception ends it.
-        validate: a type that each value must fit, as in a strict `decode`. The cache ignores any other value, so the key
-        keeps its last valid entry, if it had one.
+        validate: like `kind`, which it excludes, but with a strict `decode`, which also rejects misspelled members.
         on_invalid: a plain function that receives the `DecodeError` of each ignored value. The default logs it.
         timeout: the time limit in seconds for loading the initial state.
         """
         options = CacheOptions(
-            prefix, filter, max_keys, max_bytes, self._call_timeout(timeout), on_change, validate, on_invalid
+            prefix, filter, max_keys, max_bytes, self._call_timeout(timeout), on_change, kind, validate, on_invalid
         )
         return Cache(self, options)
 
@@ -923,6 +598,9 @@ class Client(HistoryMethods):
 
     def _paged_items[T](self, pages: Pages[T], timeout: float | None) -> Generator[T]:
         return transport.items(self, pages, self._call_timeout(timeout))
+
+    def _scan(self, walk: Walk[Any], timeout: float | None) -> Generator[Entry]:
+        return transport.scan(self, walk, timeout)
 
     def _call_timeout(self, timeout: float | None) -> float:
         return self._timeout if timeout is None else arguments.timeout(timeout)

@@ -1,31 +1,31 @@
-"""Decodes JSON into annotated types. It checks each part, and does not coerce: "1" and true are not integers."""
+"""Decodes JSON into annotated types. It checks each part, and does not coerce: "1" and true are not integers.
+
+Each type is compiled once into a function that converts a parsed part.
+"""
 
 import dataclasses
-import json
 import math
 import re
 from collections import abc
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
-from enum import Enum
-from functools import lru_cache
+from functools import cache, partial
 from types import NoneType
-from typing import Annotated, Any, Literal, NewType, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, NoReturn, Union, get_args, get_origin
 from uuid import UUID
 
-from kvstore import _aliases as aliases
+import msgspec
+
+from kvstore import _json as json
+from kvstore import _model_input as model_input
 from kvstore import _pydantic as pydantic
+from kvstore import _types as types
 from kvstore._encoding import encode
 
-_ARRAYS: dict[object, Any] = {
-    list: list,
-    tuple: tuple,
-    set: set,
-    frozenset: frozenset,
-    abc.Sequence: list,
-    abc.Set: frozenset,
-}
+type Converter = Callable[[Any], Any]
+
 _JSON_TYPES: dict[type, str] = {
     NoneType: "null",
     bool: "a boolean",
@@ -35,7 +35,8 @@ _JSON_TYPES: dict[type, str] = {
     list: "an array",
     dict: "an object",
 }
-_SCALARS = (NoneType, bool, int, float, str, Decimal, UUID, datetime, date, time)
+#: The types that need no conversion if the parser returns them.
+_PARSED = (NoneType, bool, int, str, Decimal)
 
 
 class MismatchError(Exception):
@@ -45,277 +46,360 @@ class MismatchError(Exception):
         super().__init__(problem)
         self.pointer = pointer
 
+    def within(self, name: object) -> None:
+        """Makes the pointer relative to the parent of the part."""
+        self.pointer = json.child_pointer("", name) + self.pointer
 
-def decode(text: str, kind: object) -> Any:
+
+def decode(text: str | bytes, kind: object) -> Any:
     """Decodes JSON text. Raises `MismatchError`, or `TypeError` for an unsupported type."""
-    document = json.loads(text, parse_float=Decimal)
-    if _is_projection(document) and _is_whole_document(kind):
+    return _decoder(kind)(text)
+
+
+def check_not_projection(text: str, kind: object) -> None:
+    """Raises `MismatchError` if `text` is a projection, and `kind` is the type of the whole document."""
+    if _is_whole_document(kind) and all(name[:1] in ("", "/") for name in _parse(text)):
         problem = "it is a projection from `fields`, so the type would only have defaults; decode it as a dict"
         raise MismatchError("", problem)
-    return _convert(document, kind, "")
 
 
-def _is_projection(document: object) -> bool:
-    return isinstance(document, dict) and len(document) > 0 and all(name[:1] in ("", "/") for name in document)
-
-
+@types.per_type
 def _is_whole_document(kind: Any) -> bool:
     """True for a class that has fields, none of which is named by a JSON Pointer."""
-    origin = get_origin(kind) or kind
-    if origin is Annotated:
-        return _is_whole_document(get_args(kind)[0])
+    kind = types.resolve(kind)
+    origin = types.origin_of(kind)
     if origin is Union:
         return all(option is NoneType or _is_whole_document(option) for option in get_args(kind))
 
     names: list[object] = []
     if pydantic.is_model(origin):
         names = pydantic.member_names(origin)
-    elif isinstance(origin, type) and (dataclasses.is_dataclass(origin) or hasattr(origin, "__required_keys__")):
-        names = list(_hints(kind))
+    elif types.is_record(kind) or types.is_typed_dict(kind):
+        names = list(types.hints(kind))
     return len(names) > 0 and not any(name == "" or re.search(r"(^|['\"])/", str(name)) for name in names)
 
 
-def _convert(part: Any, kind: Any, pointer: str) -> Any:
-    kind = NoneType if kind is None else kind
-    origin = get_origin(kind) or kind
-    parameters = get_args(kind)
+@types.per_type
+def _decoder(kind: Any) -> Callable[[str | bytes], Any]:
+    resolved = types.resolve(kind)
+    if pydantic.is_model(types.origin_of(resolved)):
+        return _model_decoder(resolved)
 
-    if kind in _SCALARS:
-        return _scalar(part, kind, pointer)
-    if kind in (Any, object) or isinstance(kind, TypeVar):
-        return json.loads(encode(part))
-    if origin is Annotated:
-        return _convert(part, parameters[0], pointer)
-    if isinstance(kind, NewType):
-        return _convert(part, kind.__supertype__, pointer)
-    if type(origin).__name__ == "TypeAliasType":
-        return _convert(part, _substitute(origin.__value__, kind), pointer)
+    convert = _converter(kind)
+    return lambda text: convert(_parse(text))
 
+
+def _parse(text: str | bytes) -> Any:
+    try:
+        return json.parse_decimals(text)
+    except ValueError as error:
+        raise MismatchError("", str(error)) from error
+
+
+def _model_decoder(kind: Any) -> Callable[[str | bytes], Any]:
+    from pydantic import ValidationError
+
+    validate = pydantic.adapter(kind).validator.validate_json
+    prepare = model_input.preparer(kind)
+
+    def decode_model(text: str | bytes) -> Any:
+        try:
+            return validate(prepare(text.encode() if isinstance(text, str) else text))
+        except ValidationError as error:
+            first = error.errors()[0]
+            raise MismatchError("".join(json.child_pointer("", name) for name in first["loc"]), first["msg"]) from error
+        except ValueError as error:
+            raise MismatchError("", str(error)) from error
+
+    return decode_model
+
+
+@types.per_type
+def _converter(kind: Any) -> Converter:
+    if types.is_alias(kind):
+        # Compiled on first use, because an alias may refer to itself.
+        target = cache(lambda: _converter(types.resolve(kind)))
+        return lambda part: target()(part)
+
+    kind = types.resolve(kind)
+    origin = types.origin_of(kind)
+    if kind is Any:
+        return _untyped
+    if origin in _SCALARS:
+        return _scalar(kind, _SCALARS[kind])
     if origin is Union:
-        return _union(part, kind, pointer)
-    if origin is Literal or (isinstance(origin, type) and issubclass(origin, Enum)):
-        return _choice(part, kind, pointer)
-    if origin in (dict, abc.Mapping):
-        return _mapping(part, kind, pointer)
+        return _union(kind)
+    if types.is_choice(kind):
+        return partial(_choice, kind)
+    if origin in types.MAPPINGS:
+        return _mapping(kind)
+    if origin in types.ARRAYS or types.is_named_tuple(kind):
+        return _array(kind)
 
-    if isinstance(origin, type):
-        if origin in _ARRAYS or hasattr(origin, "_fields"):
-            return _array(part, kind, pointer)
-        if pydantic.is_model(origin):
-            return _model(part, kind, pointer)
-        if dataclasses.is_dataclass(origin):
-            return _dataclass(part, kind, pointer)
-        if hasattr(origin, "__required_keys__"):
-            return _members(part, kind, _hints(kind), _required_keys(kind), pointer)
+    if pydantic.is_model(origin):
+        decode_model = _decoder(kind)
+        return lambda part: decode_model(json.write(part))
+    if types.is_record(kind):
+        return _dataclass(kind)
+    if types.is_typed_dict(kind):
+        return _members(kind, lambda: (types.hints(kind), types.required_keys(kind)))
+    return partial(_unsupported, kind)
 
+
+def _unsupported(kind: Any, _: object) -> NoReturn:
     raise TypeError(f"cannot decode into {kind!r}; use a dataclass, a Pydantic model or a standard type")
 
 
-def _scalar(part: Any, kind: Any, pointer: str) -> Any:
-    if type(part) is kind:
-        return part
-
-    with suppress(ValueError, ArithmeticError):
-        if kind is float and type(part) in (int, Decimal) and math.isfinite(part):
-            return float(part)
-        # The range check keeps a number such as 1e999999999 from being expanded.
-        if kind is int and type(part) is Decimal and math.isfinite(part) and part == int(part):
-            return int(part)
-        if kind is Decimal and type(part) in (int, str) and Decimal(part).is_finite():
-            return Decimal(part)
-        if kind is UUID and type(part) is str:
-            return UUID(part)
-        if kind in (datetime, date, time) and type(part) is str:
-            return kind.fromisoformat(part)
-
-    raise _unexpected(part, kind, pointer)
+def _untyped(part: Any) -> Any:
+    if type(part) is dict:
+        return {name: _untyped(item) for name, item in part.items()}
+    if type(part) is list:
+        return list(map(_untyped, part))
+    return json.float_or_decimal(str(part)) if type(part) is Decimal else part
 
 
-def _union(part: Any, kind: Any, pointer: str) -> Any:
-    options = get_args(kind)
-    if type(part) in (NoneType, bool, int, str) and type(part) in options:
-        return part
+def _float(number: int | Decimal) -> float:
+    result = float(number)
+    if not math.isfinite(result):
+        raise OverflowError
+    return result
 
-    # Otherwise, a class with a subset of another's fields would match first, and drop the remaining members.
-    if isinstance(part, dict):
-        options = tuple(sorted(options, key=lambda option: _unknown_members(part, option)))
 
-    failures = []
-    for option in options:
+def _integer(number: Decimal) -> int:
+    # The range check keeps a number such as 1e999999999 from being expanded.
+    if not math.isfinite(number) or number != int(number):
+        raise ValueError
+    return int(number)
+
+
+def _decimal(number: int | str) -> Decimal:
+    result = Decimal(number)
+    if not result.is_finite():
+        raise ValueError
+    return result
+
+
+def _uuid(text: str) -> UUID:
+    try:
+        # Several times as fast as the constructor, which accepts more forms.
+        return msgspec.convert(text, UUID)
+    except msgspec.ValidationError:
+        return UUID(text)
+
+
+#: For each scalar type, the conversions from the other parsed types that it accepts.
+_SCALARS: dict[object, dict[type, Converter]] = {
+    NoneType: {},
+    bool: {},
+    str: {},
+    int: {Decimal: _integer},
+    float: {int: _float, Decimal: _float},
+    Decimal: {int: _decimal, str: _decimal},
+    UUID: {str: _uuid},
+    datetime: {str: datetime.fromisoformat},
+    date: {str: date.fromisoformat},
+    time: {str: time.fromisoformat},
+}
+
+
+def _scalar(kind: type, conversions: dict[type, Converter]) -> Converter:
+    def convert(part: Any) -> Any:
+        if type(part) is kind:
+            return part
         try:
-            return _convert(part, option, pointer)
-        except MismatchError as failure:
-            failures.append(failure)
+            return conversions[type(part)](part)
+        except KeyError, ValueError, ArithmeticError:
+            raise _unexpected(part, kind) from None
 
-    deepest = max(failures, key=lambda failure: failure.pointer.count("/"))
-    raise deepest if deepest.pointer != pointer or deepest.__cause__ else _unexpected(part, kind, pointer)
+    return convert
 
 
-def _unknown_members(part: dict[str, Any], kind: Any) -> int:
-    origin = get_origin(kind) or kind
-    if dataclasses.is_dataclass(origin) or hasattr(origin, "__required_keys__"):
-        return len(part.keys() - _hints(kind).keys())
+def _union(kind: Any) -> Converter:
+    options = [(option, _converter(option)) for option in get_args(kind)]
+    unconverted = {option for option in (NoneType, bool, int, str) if option in get_args(kind)}
+    options = [option for option in options if option[0] is not NoneType]
+
+    def convert(part: Any) -> Any:
+        if type(part) in unconverted:
+            return part
+
+        ordered = options
+        if type(part) is dict and len(options) > 1:
+            # Otherwise, a class with a subset of another's fields would match first, and drop the remaining members.
+            ordered = sorted(options, key=lambda option: _count_unknown(part, option[0]))
+
+        failures = []
+        for _, convert_option in ordered:
+            try:
+                return convert_option(part)
+            except MismatchError as failure:
+                failures.append(failure)
+
+        deepest = max(failures, key=lambda failure: failure.pointer.count("/"))
+        raise deepest if deepest.pointer or deepest.__cause__ else _unexpected(part, kind)
+
+    return convert
+
+
+def _count_unknown(part: dict[str, Any], kind: Any) -> int:
+    origin = types.origin_of(kind)
+    if dataclasses.is_dataclass(origin) or types.is_typed_dict(kind):
+        return len(part.keys() - types.hints(kind).keys())
     if hasattr(origin, "model_fields"):
         names = {field.serialization_alias or name for name, field in origin.model_fields.items()}
         return len(part.keys() - names - origin.model_fields.keys())
     return 0
 
 
-def _choice(part: Any, kind: Any, pointer: str) -> Any:
+def _choice(kind: Any, part: Any) -> Any:
     """Decodes a literal or an enum."""
-    # Calling the enum also covers combined flags and `_missing_`.
-    if isinstance(kind, type) and type(part) in (int, str):
-        with suppress(ValueError, TypeError):
-            return kind(part)
+    if type(part) in (int, str):
+        if isinstance(kind, type):
+            # Calling the enum also covers combined flags and `_missing_`.
+            with suppress(ValueError, TypeError):
+                return kind(part)
+        for choice in get_args(kind):
+            if type(choice) is type(part) and choice == part:
+                return part
 
-    choices = {encode(choice): choice for choice in get_args(kind) or kind}
-    text = encode(part)
+    choices = {encode(choice).decode(): choice for choice in get_args(kind) or kind}
+    text = encode(part).decode()
     if text not in choices:
-        raise MismatchError(pointer, f"expected one of {', '.join(choices)}")
+        raise MismatchError("", f"expected one of {', '.join(choices)}")
     return choices[text]
 
 
-def _array(part: Any, kind: Any, pointer: str) -> Any:
-    if not isinstance(part, list):
-        raise _unexpected(part, kind, pointer)
+def _array(kind: Any) -> Converter:
+    origin, kinds = types.origin_of(kind), get_args(kind)
+    if origin not in types.ARRAYS:
+        return _tuple(kind, lambda: [types.hints(kind).get(name, Any) for name in origin._fields], origin._make)
+    if origin is tuple and kinds and kinds[-1] is not Ellipsis:
+        return _tuple(kind, lambda: kinds, tuple)
 
-    origin = get_origin(kind) or kind
-    kinds = get_args(kind)
-    if origin not in _ARRAYS:
-        kinds = tuple(_hints(kind).get(name, Any) for name in origin._fields)
-    elif origin is not tuple or not kinds or kinds[-1] is Ellipsis:
-        kinds = (kinds[:1] or (Any,)) * len(part)
-    if len(kinds) != len(part):
-        raise MismatchError(pointer, f"expected {len(kinds)} elements, found {len(part)}")
+    build, convert_item = types.ARRAYS[origin], _converter(kinds[0] if kinds else Any)
 
-    items = [_convert(item, kinds[index], f"{pointer}/{index}") for index, item in enumerate(part)]
-    return _ARRAYS[origin](items) if origin in _ARRAYS else origin(*items)
+    def convert(part: Any) -> Any:
+        if type(part) is not list:
+            raise _unexpected(part, kind)
 
+        items: list[Any] = []
+        try:
+            for item in part:
+                items.append(convert_item(item))
+        except MismatchError as mismatch:
+            mismatch.within(len(items))
+            raise
+        return items if build is list else build(items)
 
-def _mapping(part: Any, kind: Any, pointer: str) -> dict[Any, Any]:
-    if not isinstance(part, dict):
-        raise _unexpected(part, kind, pointer)
-
-    key_kind, item_kind = get_args(kind) or (str, Any)
-    items = {}
-    for name, item in part.items():
-        child = child_pointer(pointer, name)
-        items[_key(name, key_kind, child)] = _convert(item, item_kind, child)
-    return items
+    return convert
 
 
-def _key(name: str, kind: Any, pointer: str) -> Any:
-    try:
-        return _convert(name, kind, pointer)
-    except MismatchError:
-        # Member names are strings even if the keys were numbers.
-        with suppress(ValueError, MismatchError):
-            return decode(name, kind)
-        raise
+def _tuple(kind: Any, kinds: Callable[[], abc.Iterable[Any]], build: Converter) -> Converter:
+    converters = cache(lambda: list(map(_converter, kinds())))
+
+    def convert(part: Any) -> Any:
+        if type(part) is not list:
+            raise _unexpected(part, kind)
+        if len(part) != len(converters()):
+            raise MismatchError("", f"expected {len(converters())} elements, found {len(part)}")
+
+        items: list[Any] = []
+        try:
+            for convert_item, item in zip(converters(), part, strict=True):
+                items.append(convert_item(item))
+        except MismatchError as mismatch:
+            mismatch.within(len(items))
+            raise
+        return build(items)
+
+    return convert
 
 
-def _dataclass(part: Any, kind: Any, pointer: str) -> Any:
-    origin = get_origin(kind) or kind
+def _mapping(kind: Any) -> Converter:
+    convert_name, convert_item = map(_converter, get_args(kind) or (str, Any))
+
+    def convert_key(name: str) -> Any:
+        try:
+            return convert_name(name)
+        except MismatchError:
+            # Member names are strings even if the keys were numbers.
+            with suppress(MismatchError):
+                return convert_name(_parse(name))
+            raise
+
+    def convert(part: Any) -> Any:
+        if type(part) is not dict:
+            raise _unexpected(part, kind)
+
+        items = {}
+        try:
+            for name, item in part.items():
+                items[convert_key(name)] = convert_item(item)
+        except MismatchError as mismatch:
+            mismatch.within(name)
+            raise
+        return items
+
+    return convert
+
+
+def _dataclass(kind: Any) -> Converter:
+    origin = types.origin_of(kind)
     fields = dataclasses.fields(origin)
-    hints = _hints(kind)
-    required = {each.name for each in fields if each.init and not _has_default(each)}
-    members = _members(part, kind, {each.name: hints[each.name] for each in fields}, required, pointer)
+    required = {field.name for field in fields if field.init and not types.has_default(field)}
+    assigned = [field.name for field in fields if not field.init]
+    convert_members = _members(
+        kind, lambda: ({field.name: types.hints(kind)[field.name] for field in fields}, required)
+    )
 
-    assigned = {each.name: members.pop(each.name) for each in fields if not each.init and each.name in members}
-    try:
-        instance = origin(**members)
-    except (ValueError, TypeError, AssertionError) as error:
-        raise MismatchError(pointer, f"{origin.__name__} rejected the value: {error}") from error
+    def convert(part: Any) -> Any:
+        members = convert_members(part)
+        later = [(name, members.pop(name)) for name in assigned if name in members] if assigned else ()
+        try:
+            instance = origin(**members)
+        except (ValueError, TypeError, AssertionError) as error:
+            raise MismatchError("", f"{origin.__name__} rejected the value: {error}") from error
 
-    for name, value in assigned.items():
-        object.__setattr__(instance, name, value)
-    return instance
+        for name, value in later:
+            object.__setattr__(instance, name, value)
+        return instance
 
-
-def _has_default(field: dataclasses.Field[Any]) -> bool:
-    return field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
-
-
-def _members(part: Any, kind: Any, hints: dict[str, Any], required: abc.Set[str], pointer: str) -> dict[str, Any]:
-    if not isinstance(part, dict):
-        raise _unexpected(part, kind, pointer)
-    if missing := required - part.keys():
-        raise MismatchError(child_pointer(pointer, min(missing)), "the field is missing and has no default")
-
-    return {
-        name: _convert(part[name], hint, child_pointer(pointer, name)) for name, hint in hints.items() if name in part
-    }
+    return convert
 
 
-def _model(part: Any, kind: Any, pointer: str) -> Any:
-    from pydantic import ValidationError
+def _members(kind: Any, describe: Callable[[], tuple[dict[str, Any], abc.Set[str]]]) -> Converter:
+    """Converts the members of an object. `describe` returns their types, and the names of those that are required."""
 
-    validate = pydantic.adapter(kind).validate_json
-    text = encode(aliases.for_validation(part, kind))
-    try:
-        model = validate(text)
-        if not _changes_as_float(part):
-            return model
+    # Compiled on first use, because a class may refer to itself.
+    @cache
+    def fields() -> list[tuple[str, object, Converter, bool]]:
+        hints, required = describe()
+        return [
+            (name, hint if hint in _PARSED else None, _converter(hint), name in required)
+            for name, hint in hints.items()
+        ]
 
-        # Pydantic parses JSON numbers as floats, but keeps every digit of a decimal in a string.
-        exact = encode(aliases.for_validation(pydantic.quote_decimals(part, model), kind))
-        return model if exact == text else validate(exact)
-    except ValidationError as error:
-        first = error.errors()[0]
-        for name in first["loc"]:
-            pointer = child_pointer(pointer, str(name))
-        raise MismatchError(pointer, first["msg"]) from error
+    def convert(part: Any) -> Any:
+        if type(part) is not dict:
+            raise _unexpected(part, kind)
 
+        members = {}
+        try:
+            for name, unconverted, convert_member, is_required in fields():
+                if name in part:
+                    member = part[name]
+                    members[name] = member if type(member) is unconverted else convert_member(member)
+                elif is_required:
+                    raise MismatchError("", "the field is missing and has no default")
+        except MismatchError as mismatch:
+            mismatch.within(name)
+            raise
+        return members
 
-def _changes_as_float(part: object) -> bool:
-    if isinstance(part, (dict, list)):
-        return any(map(_changes_as_float, part.values() if isinstance(part, dict) else part))
-    return isinstance(part, Decimal) and str(part) != repr(float(part)).removesuffix(".0")
-
-
-@lru_cache(maxsize=1024)
-def _hints(kind: Any) -> dict[str, Any]:
-    """Returns the field types of a class, with the arguments of a generic class applied."""
-    origin = get_origin(kind) or kind
-    try:
-        hints = get_type_hints(origin)
-    except NameError as error:
-        raise TypeError(f"cannot decode into {origin.__name__}: {error}; define it at module level") from error
-
-    for base in getattr(origin, "__orig_bases__", ()):
-        if dataclasses.is_dataclass(get_origin(base) or base):
-            hints |= {name: hint for name, hint in _hints(base).items() if name not in origin.__annotations__}
-    return {name: _substitute(hint, kind) for name, hint in hints.items()}
+    return convert
 
 
-@lru_cache(maxsize=1024)
-def _required_keys(kind: Any) -> frozenset[str]:
-    """Returns the required keys of a `TypedDict`, whose own record ignores markers in postponed annotations."""
-    origin = get_origin(kind) or kind
-    required = set()
-    for name, hint in get_type_hints(origin, include_extras=True).items():
-        marker = getattr(get_origin(hint), "__name__", "")
-        if marker == "Required" or (name in origin.__required_keys__ and marker != "NotRequired"):
-            required.add(name)
-    return frozenset(required)
-
-
-def _substitute(hint: Any, generic: Any) -> Any:
-    """Replaces the type variables in `hint` with the arguments of `generic`, such as `Page[User]`."""
-    bound = dict(zip(getattr(get_origin(generic), "__parameters__", ()), get_args(generic), strict=False))
-    if isinstance(hint, TypeVar):
-        return bound.get(hint, hint)
-    if get_origin(hint) and (variables := getattr(hint, "__parameters__", ())):
-        return hint[tuple(bound.get(variable, variable) for variable in variables)]
-    return hint
-
-
-def child_pointer(pointer: str, name: str) -> str:
-    """Returns the JSON Pointer of a member."""
-    return f"{pointer}/{name.replace('~', '~0').replace('/', '~1')}"
-
-
-def _unexpected(part: object, kind: Any, pointer: str) -> MismatchError:
+def _unexpected(part: object, kind: Any) -> MismatchError:
     # The message omits the value, which may be confidential.
     expected = str(kind) if get_origin(kind) else kind.__name__
-    return MismatchError(pointer, f"expected {expected}, found {_JSON_TYPES.get(type(part), 'another type')}")
+    return MismatchError("", f"expected {expected}, found {_JSON_TYPES.get(type(part), 'another type')}")

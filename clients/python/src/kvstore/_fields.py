@@ -25,7 +25,7 @@ def field(pointer: str, op: Comparison, value: object) -> FieldTest:
 
 
 def field_text(pointer: str, op: Comparison, text: str) -> FieldTest:
-    """Like `field`, but takes encoded JSON text, for example a decimal that a `float` would round."""
+    """Like `field`, but takes encoded JSON text."""
     if arguments.text("op", op) not in _TESTS:
         raise ValueError(f"op is {op!r}; use one of {', '.join(_TESTS)}")
     test: dict[str, Any] = {_TESTS[op]: arguments.text("text", text)}
@@ -38,7 +38,7 @@ def field_exists(pointer: str, exists: bool = True) -> FieldTest:
 
 
 def field_contains(pointer: str, value: object) -> MembershipTest:
-    """Tests whether the part at a JSON Pointer is an array with an element that equals `value`. For queries only."""
+    """Tests whether the part at a JSON Pointer is an array with an element that equals `value`."""
     return field_contains_text(pointer, arguments.json_text("value", value))
 
 
@@ -48,7 +48,7 @@ def field_contains_text(pointer: str, text: str) -> MembershipTest:
 
 
 def field_one_of(pointer: str, values: Iterable[object]) -> MembershipTest:
-    """Tests whether the part at a JSON Pointer equals one of `values`. For queries only."""
+    """Tests whether the part at a JSON Pointer equals one of `values`."""
     return field_one_of_text(pointer, _array_text(values))
 
 

@@ -7,7 +7,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Literal
 
 from kvstore import _arguments as arguments
-from kvstore._operations import Entry, Operation, entry
+from kvstore._entry import Entry, entry
+from kvstore._operations import Operation
 from kvstore.v1 import kv_pb2
 
 #: What created a version. "existing" is a value from before the policy, and "unknown" an operation of a newer server.

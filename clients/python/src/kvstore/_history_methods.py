@@ -10,8 +10,9 @@ from kvstore import _history as key_history
 from kvstore import _past as past
 from kvstore import _rollback as rollbacks
 from kvstore._arguments import Ttl
+from kvstore._entry import Entry
 from kvstore._history import HistoryPolicy, KeyVersion, PurgePages, VersionPages
-from kvstore._operations import UNSET, Entry, Operation, Pages, Unset, expected_version
+from kvstore._operations import UNSET, Operation, Pages, Unset, expected_version
 from kvstore._readiness import BuildWait
 from kvstore._rollback import PlanPages, RollbackPlan
 from kvstore.errors import KvError, QuotaExceeded
@@ -143,7 +144,7 @@ class HistoryMethods:
         key: str,
         to_version: int,
         *,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         ttl: Ttl | None = None,
         request_id: str | None = None,
@@ -155,8 +156,8 @@ class HistoryMethods:
         if_version, if_unchanged: as for `put`, but one of them is required. `if_version=0` revives a deleted key.
         ttl: the restored value's time to live, where 0 means none. By default, the version's last TTL starts again.
         """
-        if_version = expected_version(key, if_version, if_unchanged)
-        operation = rollbacks.rollback(key, to_version, if_version, ttl, request_id)
+        version = expected_version(key, if_version, if_unchanged)
+        operation = rollbacks.rollback(key, to_version, version, ttl, request_id)
         return self._run(operation.with_comment(comment), timeout)
 
     def plan_rollback(self, prefix: str, to: datetime, *, timeout: float | None = None) -> RollbackPlan:

@@ -4,26 +4,32 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
 from kvstore import _green as green
 from kvstore._arguments import Ttl
+from kvstore._entry import Entry
 from kvstore._keep_alive import Lease
 from kvstore._locking import CLEANUP_SECONDS, POLL_SECONDS, Acquisition, HolderTracker
-from kvstore._operations import GET_RING, Entry
+from kvstore._operations import GET_RING
 from kvstore._revocation import watch_in_thread
+from kvstore._transact import Transaction
 from kvstore._txn import has_version
-from kvstore.errors import KvError, VersionMismatch
+from kvstore.errors import KvError, VersionMismatch, lock_lost
 
 if TYPE_CHECKING:
     from kvstore._client import Client
 
 
 class Lock:
-    """A held lock, created by `Client.lock`. Call `release`, or use it as a context manager."""
+    """A held lock, created by `Client.lock`. Call `release`, or use it as a context manager.
+
+    Its block raises `LockLost` if the lock did not last until the block's end, unless the block itself raises or has
+    called `release`.
+    """
 
     def __init__(self, client: Client, name: str, token: int, lease: Lease) -> None:
         self._client = client
@@ -35,32 +41,57 @@ class Lock:
         self.guard = has_version(name, token)
         #: The lock's own lease. Stop working when it is lost.
         self.lease = lease
+        self._is_released = False
 
     def __enter__(self) -> Lock:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: object, *_: object) -> None:
+        if self._is_released:
+            return
+
+        was_held = not self.lease.lost
         # The lock expires anyway, and an error here would hide the block's own outcome.
         with suppress(KvError):
-            self.release()
+            was_held = self._release(None)
+        if not was_held and kind is None:
+            raise lock_lost(self.name, "another holder may have run during the block")
+
+    def transact[T](
+        self, function: Callable[[Transaction], T], *, comment: str | None = None, timeout: float | None = None
+    ) -> T:
+        """Like `Client.transact`, but writes nothing and raises `LockLost` unless the lock is still held."""
+        return self._client._transact(function, self.guard, comment, timeout)
 
     def release(self, *, timeout: float | None = None) -> None:
         """Releases the lock if it is still held. After an error, the lock expires with its lease."""
+        self._release(timeout)
+
+    def _release(self, timeout: float | None) -> bool:
+        """Returns whether the lock was held until now."""
+        self._is_released = True
         if self.lease._closed or self._client._endpoints.closed:
-            return
+            return False
+
         self.lease._stop()
         try:
-            with suppress(VersionMismatch):
-                self._client.delete(self.name, if_version=self.token, timeout=timeout)
+            self._client.delete(self.name, if_version=self.token, timeout=timeout)
+        except VersionMismatch:
+            return False
         finally:
             _discard(self.lease)
+        return True
 
 
 class Leadership(Lock):
-    """The lock that an election's leader holds."""
+    """The lock that an election's leader holds. Its block never raises `LockLost`, because it usually runs until the loss."""
 
     def __enter__(self) -> Leadership:
         return self
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(KvError):
+            self.release()
 
     def resign(self, *, timeout: float | None = None) -> None:
         """Releases the lock, so that another candidate becomes the leader."""
@@ -114,24 +145,33 @@ def acquire(client: Client, acquisition: Acquisition) -> Lock:
 
 def _compete(client: Client, acquisition: Acquisition, lease: Lease) -> int:
     """Tries to create the key whenever it is absent. Returns the fencing token."""
-    while True:
+    tracker = acquisition.tracker()
+
+    def put() -> int | None:
         lease.check()
         try:
             return client._run(acquisition.put(lease.id), acquisition.call_timeout())
-        except VersionMismatch:
+        except VersionMismatch as mismatch:
             if not acquisition.waits:
                 raise
+            tracker.lost_race(mismatch)
+            return None
 
-        holders = _poll(client, acquisition) if green.streams_block() else _holders(client, acquisition.tracker())
+    while (token := put()) is None:
+        # The watch outlasts lost races, because a new one would be the last in the node's queue.
+        holders = _poll(client, acquisition) if green.streams_block() else _holders(client, tracker)
         with closing(holders):
             for holder in holders:
                 if holder is None:
-                    break
+                    if (token := put()) is not None:
+                        return token
+                    continue
                 if holder.lease == lease.id:
                     return holder.version  # A delayed attempt of the put was applied.
                 if holder.lease is not None and holder.lease in acquisition.abandoned:
                     client.revoke_lease(holder.lease, timeout=acquisition.call_timeout())
                 acquisition.blocked_by(holder)
+    return token
 
 
 def _holders(client: Client, tracker: HolderTracker) -> Generator[Entry | None]:

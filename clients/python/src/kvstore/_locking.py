@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Any
 from kvstore import _arguments as arguments
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
+from kvstore._entry import Entry
 from kvstore._keep_alive import RETRY_SECONDS
-from kvstore._operations import Entry, Operation
+from kvstore._operations import Operation
 from kvstore._retry import may_be_retried
 from kvstore._watch import Change, Watching
-from kvstore.errors import DeadlineExceeded, KvError, LeaseNotFound
+from kvstore.errors import DeadlineExceeded, KvError, LeaseNotFound, VersionMismatch
 
 if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
@@ -88,9 +89,9 @@ class Acquisition:
         """The caller's TTL, or else the cluster's default, which is known after the first GetRing response."""
         return self._ttl or self._client._endpoints.lock_ttl
 
-    def tracker(self) -> HolderTracker:
-        """Returns a tracker with which to wait for the current holder."""
-        return HolderTracker(self.name, self.deadline, self.call_timeout())
+    def tracker(self) -> WaiterTracker:
+        """Returns a tracker with which to wait for the lock."""
+        return WaiterTracker(self.name, self.deadline, self.call_timeout())
 
     def blocked_by(self, holder: Entry) -> None:
         """Warns, once per call, if the key that holds the lock never expires."""
@@ -136,6 +137,8 @@ class Acquisition:
 class HolderTracker:
     """Derives the successive holders of a lock from a watch of its key."""
 
+    _is_queued = False
+
     def __init__(self, name: str, deadline: float = math.inf, timeout: float | None = None) -> None:
         self.watching = Watching(
             [name],
@@ -148,6 +151,7 @@ class HolderTracker:
             progress=True,
             deadline=deadline,
             timeout=timeout,
+            queued=self._is_queued,
         )
         #: The lock's entry, or `None` if the lock is free.
         self.holder: Entry | None = None
@@ -170,3 +174,27 @@ class HolderTracker:
             return False
         self._reported = self.token
         return True
+
+
+class WaiterTracker(HolderTracker):
+    """Tracks a lock for a waiter, and reports each release once, unless the waiter has already lost the race for it."""
+
+    _is_queued = True
+    #: The version that made the waiter's last put fail. Earlier changes are stale.
+    _winner = 0
+
+    def lost_race(self, error: VersionMismatch) -> None:
+        """Records the holder that a failed put has found."""
+        self._winner = int(error.metadata.get("actual", 0))
+
+    def update(self, change: Change) -> bool:
+        """Applies a change. Returns true if the waiter must act on `holder`."""
+        if change.kind == "reset":
+            self._winner = 0
+        elif change.kind != "progress" and change.version < self._winner:
+            return False
+
+        # A queued watch skips changes, so one release can follow another without the holder in between.
+        if change.kind != "progress":
+            self._reported = None
+        return super().update(change)

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from kvstore import _arguments as arguments
+from kvstore._entry import Entry, decode_entry
 from kvstore._locking import LOGGER
-from kvstore._operations import Entry
 from kvstore._watch import Change, Watching
 from kvstore.errors import DeadlineExceeded, DecodeError, KvError
 from kvstore.v1.kv_pb2 import FieldTest
@@ -33,6 +33,7 @@ class CacheOptions:
         max_bytes: int,
         timeout: float,
         on_change: OnChange | None = None,
+        kind: object = None,
         validate: object = None,
         on_invalid: OnInvalid | None = None,
     ) -> None:
@@ -48,23 +49,26 @@ class CacheOptions:
         if inspect.isgeneratorfunction(on_change) or inspect.isasyncgenfunction(on_change):
             raise TypeError("on_change is a generator function, whose body would never run; remove its yield")
 
-        self._kind = validate
+        if kind is not None and validate is not None:
+            raise ValueError("kind and validate are both set; pass the type as validate only if it must be strict")
+        self._is_strict = validate is not None
+        self._kind = validate if self._is_strict else kind
         self._on_invalid = on_invalid
         if on_invalid is None:
             return
-        if validate is None:
-            raise ValueError("on_invalid would never be called; also pass the type of the values as validate")
+        if self._kind is None:
+            raise ValueError("on_invalid would never be called; also pass the type of the values")
         is_deferred = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
         if not callable(on_invalid) or any(test(on_invalid) for test in is_deferred):
             raise arguments.wrong_type("on_invalid", "a plain function", on_invalid)
 
     def accepts(self, entry: Entry) -> bool:
-        """Returns whether the entry passes `validate`, and reports it otherwise."""
+        """Returns whether the entry fits the type, and reports it otherwise."""
         if self._kind is None:
             return True
 
         try:
-            entry.decode(self._kind, strict=True)
+            decode_entry(entry, self._kind, self._is_strict)
         except DecodeError as invalid:
             self._report(invalid)
             return False

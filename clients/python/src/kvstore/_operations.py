@@ -3,21 +3,18 @@
 Clients and sessions only transport these values.
 """
 
-import json
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from functools import cache
-from typing import Any, Literal, Protocol, overload
+from typing import Any, Literal, Protocol
 
 from google.protobuf.message import Message
 
 from kvstore import _arguments as arguments
-from kvstore import _decoding as decoding
 from kvstore._arguments import Ttl
-from kvstore._strict import decode as strict_decode
-from kvstore.errors import DecodeError
+from kvstore._entry import Entry, entry, partial_entry, text_to_put
 from kvstore.v1 import kv_pb2
 
 #: A consistency level. "linearizable" sees every write acknowledged before it began. "snapshot"
@@ -35,59 +32,9 @@ _CONSISTENCY = {
 #: The replicas of a shard that may receive a call's first attempt. See `Router.spreading`.
 RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
 
-#: The server's default page size, unless its operator has changed it.
-PAGE_SIZE_USUAL = 1_000
-
-
-@dataclass(frozen=True, slots=True)
-class Entry:
-    """A stored key with its value and metadata. With `keys_only`, both `text` and `raw` are `None`."""
-
-    #: The key.
-    key: str
-    #: The version of the write that stored it.
-    version: int
-    #: Seconds left until it expires; `None` when it does not.
-    ttl: int | None = None
-    #: The JSON text, byte for byte as it was stored; `None` when the value is raw.
-    text: str | None = None
-    #: The bytes; `None` when the value is JSON.
-    raw: bytes | None = None
-    #: The id of the lease to which the key is attached, if any.
-    lease: int | None = None
-
-    def json(self) -> Any:
-        """The value, decoded from its JSON text."""
-        if self.text is None:
-            kind = "holds raw bytes; read them in `raw`" if self.raw is not None else "was read without its value"
-            raise ValueError(f"the entry of key {self.key!r} {kind}")
-        return json.loads(self.text)
-
-    @overload
-    def decode[T](self, kind: type[T], *, strict: bool = False) -> T: ...
-
-    @overload
-    def decode(self, kind: object, *, strict: bool = False) -> Any: ...
-
-    def decode(self, kind: object, *, strict: bool = False) -> Any:
-        """Returns the value as a `kind`, or raises a `DecodeError` that names the key and the field.
-
-        kind: a dataclass, Pydantic model, `TypedDict`, `NamedTuple`, enum, `datetime`, `date`, `time`, `Decimal`,
-        `UUID` or JSON type, or a collection or union of these, such as `list[User]`.
-        strict: also raise if `kind` would drop a member, change a number or a JSON type, or generate a default.
-        """
-        if self.text is None:
-            problem = "it holds raw bytes; read them in `raw`" if self.raw is not None else "it was read with keys_only"
-            raise DecodeError(self.key, "", problem)
-
-        try:
-            return (strict_decode if strict else decoding.decode)(self.text, kind)
-        except decoding.MismatchError as mismatch:
-            raise DecodeError(self.key, mismatch.pointer, str(mismatch)) from mismatch.__cause__
-
 
 class Unset(Enum):
-    """The default of `if_unchanged`, for which `None` is a condition."""
+    """The default of an argument for which `None` does not mean that it is absent."""
 
     UNSET = "unset"
 
@@ -95,11 +42,13 @@ class Unset(Enum):
 UNSET = Unset.UNSET
 
 
-def expected_version(key: str, if_version: int | None, if_unchanged: Entry | Unset | None) -> int | None:
+def expected_version(key: str, if_version: int | Unset | None, if_unchanged: Entry | Unset | None) -> int | None:
     """Returns the version that a write requires, or `None` for an unconditional write."""
+    if if_version is None:
+        raise TypeError("if_version is None; pass the result of a get as if_unchanged, which also covers a missing key")
     if isinstance(if_unchanged, Unset):
-        return if_version
-    if if_version is not None:
+        return None if isinstance(if_version, Unset) else if_version
+    if not isinstance(if_version, Unset):
         raise ValueError("if_version and if_unchanged are both set; pass only one")
     return version_read("if_unchanged", key, if_unchanged)
 
@@ -215,14 +164,11 @@ def put(
     lease: int | None = None,
     if_version: int | None = None,
     request_id: str | None = None,
+    read: Entry | Unset | None = None,
 ) -> Operation[int]:
-    """Stores one value as JSON. The result is the new version."""
+    """Stores one value as JSON, as an update if the key was `read`. The result is the new version."""
     return _put(
-        key,
-        {"value": arguments.json_text("value", value)},
-        arguments.expiry(ttl, keep_ttl, lease),
-        if_version,
-        request_id,
+        key, {"value": text_to_put(value, read)}, arguments.expiry(ttl, keep_ttl, lease), if_version, request_id
     )
 
 
@@ -312,7 +258,10 @@ def get(key: str, consistency: Consistency, pointer: str | None = None) -> Opera
         consistency=_consistency(consistency),
         pointer=arguments.optional_text("pointer", pointer),
     )
-    return _read("get", request, lambda answer: None if answer is None else entry(answer), key, missing="KEY_NOT_FOUND")
+    convert = partial_entry if pointer else entry
+    return _read(
+        "get", request, lambda answer: None if answer is None else convert(answer), key, missing="KEY_NOT_FOUND"
+    )
 
 
 def _read[T](
@@ -412,143 +361,6 @@ def batch_get(keys: Iterable[str], consistency: Consistency) -> Operation[list[E
 def stats() -> Operation[Stats]:
     """Reads a node's statistics."""
     return Operation("stats", kv_pb2.StatsRequest(), _stats)
-
-
-class Walk:
-    """A cursor over a range, read in pages. It builds the next request."""
-
-    def __init__(
-        self,
-        prefix: str | None = None,
-        start: str | None = None,
-        end: str | None = None,
-        limit: int | None = None,
-        reverse: bool = False,
-        keys_only: bool = False,
-        consistency: Consistency = "linearizable",
-        page_size: int | None = None,
-        *,
-        filter: Iterable[kv_pb2.FieldTest] = (),
-        fields: Iterable[str] = (),
-    ) -> None:
-        self._query: dict[str, Any] = {
-            "start_key": arguments.optional_text("start", start),
-            "end_key": arguments.optional_text("end", end),
-            "prefix": arguments.optional_text("prefix", prefix),
-            "reverse": arguments.flag("reverse", reverse),
-            "keys_only": arguments.flag("keys_only", keys_only),
-            "filter": arguments.instances("filter", filter, kv_pb2.FieldTest),
-            "fields": arguments.texts("fields", fields),
-        }
-        self._limit = arguments.whole("limit", limit, arguments.U64_MAX)
-        self._page_size = arguments.whole("page_size", page_size)
-        self.restart(consistency)
-
-    def restart(self, consistency: Consistency) -> None:
-        """Moves the cursor to the beginning of the range, and sets the consistency level of its pages."""
-        self._query["consistency"] = _consistency(consistency)
-        self.consistency = consistency
-        self._left = self._limit
-        self._token = ""
-        #: True if nothing follows the last read entry.
-        self.finished = False
-
-    def page(self, size: int | None = None) -> Operation[list[Entry]]:
-        """Reads the next page. `size` overrides the page size."""
-        return self._page(lambda response: [entry(item) for item in response.items], size or self._page_size)
-
-    def folder_page(self, delimiter: str) -> Operation[list[Entry | str]]:
-        """Reads the next page of entries and common prefixes, merged in key order."""
-
-        def merge(response: kv_pb2.RangeResponse) -> list[Entry | str]:
-            items: list[Entry | str] = [*map(entry, response.items), *response.prefixes]
-            # Code point order equals the server's order of UTF-8 bytes.
-            items.sort(key=lambda item: item if isinstance(item, str) else item.key, reverse=self._query["reverse"])
-            return items
-
-        return self._page(merge, self._page_size, delimiter)
-
-    def _page[T](
-        self, decode: Callable[[kv_pb2.RangeResponse], list[T]], size: int | None, delimiter: str = ""
-    ) -> Operation[list[T]]:
-        if self._left is not None and self._left < (PAGE_SIZE_USUAL if size is None else size):
-            size = self._left
-        request = kv_pb2.RangeRequest(**self._query, limit=size, page_token=self._token, delimiter=delimiter)
-        return _read(
-            "range",
-            request,
-            lambda response: self._paged(decode(response), response.next_page_token),
-            _lower_bound(request),
-        )
-
-    def _paged[T](self, items: list[T], token: str) -> list[T]:
-        self._token = token
-        items = items[: self._left]
-        if self._left is not None:
-            self._left -= len(items)
-        self.finished = not self._token or self._left == 0
-        return items
-
-
-class FolderPages:
-    """A cursor over one folder level of a range."""
-
-    def __init__(self, walk: Walk, delimiter: str) -> None:
-        if not arguments.text("delimiter", delimiter):
-            raise ValueError("delimiter is empty; use range to list all keys")
-        self._walk, self._delimiter = walk, delimiter
-
-    @property
-    def finished(self) -> bool:
-        """True after the last page."""
-        return self._walk.finished
-
-    def page(self) -> Operation[list[Entry | str]]:
-        """Reads the next page."""
-        return self._walk.folder_page(self._delimiter)
-
-
-class CountPages:
-    """A cursor over the partial counts of a range."""
-
-    def __init__(
-        self,
-        prefix: str | None,
-        start: str | None,
-        end: str | None,
-        filter: Iterable[kv_pb2.FieldTest],
-        consistency: Consistency,
-    ) -> None:
-        self._request = kv_pb2.CountRequest(
-            start_key=arguments.optional_text("start", start) or "",
-            end_key=arguments.optional_text("end", end) or "",
-            prefix=arguments.optional_text("prefix", prefix),
-            filter=arguments.instances("filter", filter, kv_pb2.FieldTest),
-            consistency=_consistency(consistency),
-        )
-        self.finished = False
-
-    def page(self) -> Operation[int]:
-        """Counts the next page."""
-        return _read("count", self._request, self._decode, _lower_bound(self._request))
-
-    def _decode(self, response: kv_pb2.CountResponse) -> int:
-        self._request.page_token = response.next_page_token
-        self.finished = not response.next_page_token
-        return response.count
-
-
-def entry(item: Any) -> Entry:
-    """Converts a response message that holds a key to an entry."""
-    content = item.WhichOneof("content")
-    return Entry(
-        key=item.key,
-        version=item.version,
-        ttl=item.ttl if item.HasField("ttl") else None,
-        text=item.value if content == "value" else None,
-        raw=item.raw if content == "raw" else None,
-        lease=item.lease or None,
-    )
 
 
 def _stats(answer: kv_pb2.StatsResponse) -> Stats:

@@ -4,8 +4,9 @@ from dataclasses import replace
 from datetime import datetime
 
 from kvstore import _arguments as arguments
+from kvstore._entry import Entry, entry
 from kvstore._history import unix_ms
-from kvstore._operations import Entry, Operation, entry
+from kvstore._operations import Operation
 from kvstore.v1 import kv_pb2
 
 

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from kvstore import _arguments as arguments
-from kvstore._operations import PAGE_SIZE_USUAL, Consistency, Entry, Operation, _consistency, _lower_bound, _read, entry
+from kvstore._entry import Entry, entry
+from kvstore._operations import Consistency, Operation, _consistency, _lower_bound, _read
 from kvstore.v1 import kv_pb2
 from kvstore.v1.kv_pb2 import FieldTest, MembershipTest
 
@@ -91,9 +92,9 @@ def request(
     filter: Iterable[FieldTest | MembershipTest],
     consistency: Consistency,
     *,
-    ignore_case: Iterable[str],
-    as_time: Iterable[str],
-    index: str | None,
+    ignore_case: Iterable[str] = (),
+    as_time: Iterable[str] = (),
+    index: str | None = None,
     order_by: str | None = None,
     sort: Iterable[str] = (),
     reverse: bool = False,
@@ -139,58 +140,10 @@ def page(request: kv_pb2.QueryRequest) -> Operation[QueryPage]:
     )
 
 
-class QueryPages:
-    """A cursor over the entries of a query."""
-
-    def __init__(self, request: kv_pb2.QueryRequest, limit: int | None, page_size: int | None) -> None:
-        self._request = request
-        self._left = arguments.whole("limit", limit, arguments.U64_MAX)
-        self._page_size = arguments.whole("page_size", page_size)
-        self.finished = False
-
-    def page(self) -> Operation[list[Entry]]:
-        """Reads the next page."""
-        return _query(self._next_request(), self._decode)
-
-    def explain(self) -> Operation[QueryPlan]:
-        """Reads the next page. The result is its plan."""
-        self._request.explain = True
-        return _query(self._next_request(), _plan)
-
-    def _next_request(self) -> kv_pb2.QueryRequest:
-        size = self._page_size
-        if self._left is not None and self._left < (PAGE_SIZE_USUAL if size is None else size):
-            size = self._left
-        if size is not None:
-            self._request.limit = size
-        return self._request
-
-    def _decode(self, response: kv_pb2.QueryResponse) -> list[Entry]:
-        entries = [entry(item) for item in response.items][: self._left]
-        if self._left is not None:
-            self._left -= len(entries)
-
-        self._request.page_token = response.next_page_token
-        self.finished = not response.next_page_token or self._left == 0
-        return entries
-
-
-class QueryCountPages:
-    """A cursor over the partial counts of a query."""
-
-    def __init__(self, request: kv_pb2.QueryRequest) -> None:
-        self._request = request
-        self._request.count_only = True
-        self.finished = False
-
-    def page(self) -> Operation[int]:
-        """Counts the next page."""
-        return _query(self._request, self._decode)
-
-    def _decode(self, response: kv_pb2.QueryResponse) -> int:
-        self._request.page_token = response.next_page_token
-        self.finished = not response.next_page_token
-        return response.count
+def explain(request: kv_pb2.QueryRequest) -> Operation[QueryPlan]:
+    """Reads one page. The result is its plan."""
+    request.explain = True
+    return _query(request, _plan)
 
 
 def create_index(

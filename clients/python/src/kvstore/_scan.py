@@ -3,8 +3,11 @@
 import math
 from collections import deque
 from time import monotonic
+from typing import Any
 
-from kvstore._operations import Entry, Operation, Walk
+from kvstore._entry import Entry
+from kvstore._operations import Operation
+from kvstore._pages import Walk
 from kvstore.errors import DeadlineExceeded
 
 #: The server releases a snapshot after one minute without a request, so a scan renews its snapshot after this time.
@@ -14,7 +17,7 @@ RENEWAL_SECONDS = 20.0
 class Scan:
     """Buffers the pages of a range, and turns a linearizable read of several pages into a snapshot read."""
 
-    def __init__(self, walk: Walk, timeout: float | None) -> None:
+    def __init__(self, walk: Walk[Any], timeout: float | None) -> None:
         self._walk = walk
         self._entries: deque[Entry] = deque()
         self._deadline = None if timeout is None else monotonic() + timeout
@@ -45,13 +48,13 @@ class Scan:
 
     def add(self, page: list[Entry]) -> None:
         """Buffers a page, unless the scan must restart."""
-        if self._walk.consistency == "linearizable" and not self._walk.finished:
+        if self._walk.reads_at("linearizable") and not self._walk.finished:
             # One page is atomic. A cross-shard snapshot briefly pauses all writes, so only longer scans take one.
             self._walk.restart("snapshot")
             return
 
         self._entries.extend(page)
-        if self._walk.consistency == "snapshot":
+        if self._walk.reads_at("snapshot"):
             self._renew_at = monotonic() + RENEWAL_SECONDS
 
     def take(self) -> Entry:

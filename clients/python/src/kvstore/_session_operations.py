@@ -9,8 +9,9 @@ from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
+from kvstore._entry import Entry
 from kvstore._leases import LeaseInfo
-from kvstore._operations import UNSET, Consistency, Entry, Operation, Unset
+from kvstore._operations import UNSET, Consistency, Operation, Unset
 
 
 class SessionOperations(ABC):
@@ -27,16 +28,23 @@ class SessionOperations(ABC):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
         """Stores a JSON-serializable value, like `Client.put`. Returns a future of the key's new version."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put(
-            key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key,
+            value,
+            ttl=ttl,
+            keep_ttl=keep_ttl,
+            lease=lease,
+            if_version=version,
+            request_id=request_id,
+            read=if_unchanged,
         )
         return self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
@@ -48,16 +56,16 @@ class SessionOperations(ABC):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
         """Stores encoded JSON text, like `Client.put_text`. Returns a future of the key's new version."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_text(
-            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=version, request_id=request_id
         )
         return self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
@@ -69,16 +77,16 @@ class SessionOperations(ABC):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         lease: int | None = None,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         if_exists: bool = False,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
         """Stores arbitrary bytes, like `Client.put_raw`. Returns a future of the key's new version."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_raw(
-            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
+            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=version, request_id=request_id
         )
         return self._run(operation.with_if_exists(if_exists).with_comment(comment))
 
@@ -93,13 +101,13 @@ class SessionOperations(ABC):
         key: str,
         ttl: Ttl | None,
         *,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> Future[int]:
         """Sets a key's TTL, or removes it with `None`, like `Client.touch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.touch(key, ttl, if_version, request_id))
+        version = operations.expected_version(key, if_version, if_unchanged)
+        return self._run(operations.touch(key, ttl, version, request_id))
 
     def merge_patch(
         self,
@@ -107,15 +115,15 @@ class SessionOperations(ABC):
         patch: object,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
         """Atomically applies a JSON Merge Patch (RFC 7396), like `Client.merge_patch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        operation = operations.patch(key, "merge", text, create, version, request_id)
         return self._run(operation.with_comment(comment))
 
     def merge_patch_text(
@@ -124,14 +132,14 @@ class SessionOperations(ABC):
         text: str,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
         """Applies an already encoded JSON Merge Patch (RFC 7396), like `Client.merge_patch_text`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.patch(key, "merge", text, create, version, request_id)
         return self._run(operation.with_comment(comment))
 
     def json_patch(
@@ -140,15 +148,15 @@ class SessionOperations(ABC):
         patch: Sequence[Mapping[str, object]],
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
         """Atomically applies a JSON Patch (RFC 6902), like `Client.json_patch`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
+        version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        operation = operations.patch(key, "json_patch", text, create, version, request_id)
         return self._run(operation.with_comment(comment))
 
     def json_patch_text(
@@ -157,28 +165,28 @@ class SessionOperations(ABC):
         text: str,
         *,
         create: bool = False,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[int]:
         """Applies an already encoded JSON Patch (RFC 6902), like `Client.json_patch_text`."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.patch(key, "json_patch", text, create, version, request_id)
         return self._run(operation.with_comment(comment))
 
     def delete(
         self,
         key: str,
         *,
-        if_version: int | None = None,
+        if_version: int | Unset = UNSET,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         comment: str | None = None,
     ) -> Future[bool]:
         """Deletes one key, like `Client.delete`. Returns a future of whether it existed."""
-        if_version = operations.expected_version(key, if_version, if_unchanged)
-        operation = operations.delete(key, if_version=if_version, request_id=request_id)
+        version = operations.expected_version(key, if_version, if_unchanged)
+        operation = operations.delete(key, if_version=version, request_id=request_id)
         return self._run(operation.with_comment(comment))
 
     def batch_put(

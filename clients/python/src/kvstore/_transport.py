@@ -11,9 +11,11 @@ import grpc
 
 from kvstore import _green as green
 from kvstore._channels import Stub
+from kvstore._entry import Entry
 from kvstore._fork import FORKS
 from kvstore._locking import advertised_ttl
-from kvstore._operations import GET_RING, Entry, Operation, Pages, Walk
+from kvstore._operations import GET_RING, Operation, Pages
+from kvstore._pages import Walk
 from kvstore._pipeline import RESPONSES, PipelinedError, ThreadPipeline, is_instrumented, response_of
 from kvstore._retry import Attempts
 from kvstore._scan import Scan
@@ -133,7 +135,7 @@ def items[T](client: Client, pages: Pages[T], timeout: float) -> Generator[T]:
             yield item
 
 
-def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry]:
+def scan(client: Client, walk: Walk[Any], timeout: float | None) -> Generator[Entry]:
     """Yields the entries of a scan. `timeout` covers all of its pages."""
     state = Scan(walk, timeout)
     while not state.finished:

@@ -2,10 +2,12 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import cast
 
 from kvstore import _arguments as arguments
 from kvstore._arguments import Ttl
-from kvstore._operations import Entry, Operation, entry, new_request_id, version_read
+from kvstore._entry import Entry, entry
+from kvstore._operations import Operation, new_request_id, version_read
 from kvstore.v1 import kv_pb2
 
 
@@ -50,6 +52,10 @@ def exists(key: str) -> kv_pb2.Condition:
 
 def has_version(key: str, version: int) -> kv_pb2.Condition:
     """Holds if the key has this version; 0 means that the key does not exist."""
+    if cast(object, version) is None:
+        raise TypeError(
+            "version is None; use unchanged(key, entry), the condition of if_unchanged, for the result of a get"
+        )
     checked = arguments.number("version", version, 0, arguments.U64_MAX)
     return kv_pb2.Condition(key=arguments.text("key", key), version=checked)
 

@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 from kvstore import _arguments as arguments
 from kvstore import _retry as retry
-from kvstore._operations import Entry, entry
+from kvstore._entry import Entry, entry
 from kvstore.errors import DeadlineExceeded, KvError, from_transport
 from kvstore.v1 import kv_pb2
 
@@ -84,6 +84,7 @@ class Watching:
         fields: Iterable[str] = (),
         deadline: float = math.inf,
         timeout: float | None = None,
+        queued: bool = False,
     ) -> None:
         prefixes = [] if prefix is None else [prefix] if isinstance(prefix, str) else prefix
         self._filter: dict[str, Any] = {
@@ -94,6 +95,7 @@ class Watching:
             "keys_only": arguments.flag("keys_only", keys_only),
             "filter": arguments.instances("filter", filter, kv_pb2.FieldTest),
             "fields": arguments.texts("fields", fields),
+            "queued": queued,
         }
         self._deadline = deadline
         #: The timeout of the call that needs the watch, if it overrides the client's.

@@ -86,6 +86,10 @@ class LeaseNotFound(KvError):
     """The lease has expired, was revoked or never existed. Grant a new lease."""
 
 
+class LockLost(KvError):
+    """A lock did not last until the end of its block or transaction, so another holder may have run."""
+
+
 class PatchFailed(KvError):
     """The patch does not apply to the stored document. Nothing was written."""
 
@@ -164,6 +168,11 @@ _BY_CODE: dict[str, type[KvError]] = {
     "UNAUTHENTICATED": Unauthenticated,
     "PERMISSION_DENIED": PermissionDenied,
 }
+
+
+def lock_lost(name: str, consequence: str) -> LockLost:
+    """Returns the error of a lock that was lost."""
+    return LockLost(f"lock {name!r} was lost, so {consequence}", "ABORTED", "LOCK_LOST", {"key": name})
 
 
 def from_rpc(error: grpc.RpcError, *, write: bool) -> KvError:

@@ -770,7 +770,9 @@ class TxnRequest(_message.Message):
 
     @_builtins.property
     def operations(self) -> _containers.RepeatedCompositeFieldContainer[Global___Operation]:
-        """Executed if all conditions hold. Each list may write a key at most once."""
+        """Executed if all conditions hold. Each list may write a key at most once, except that up to 100
+        adds with a `pointer` may share a key. They apply in order, and create one version.
+        """
 
     @_builtins.property
     def otherwise(self) -> _containers.RepeatedCompositeFieldContainer[Global___Operation]:
@@ -853,8 +855,9 @@ Global___Condition: _TypeAlias = Condition  # noqa: Y015
 @_typing.final
 class FieldTest(_message.Message):
     """A test of one part of a JSON document. Operands are JSON text. Numbers compare exactly as
-    decimals, and strings by code point. Only two numbers or two strings have an order. A missing
-    part, a missing key and a raw value fail every test except `exists: false`.
+    decimals, two RFC 3339 times as instants, and other strings by code point. Only two numbers or
+    two strings have an order. A missing part, a missing key and a raw value fail every test except
+    `exists: false`.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1786,6 +1789,7 @@ class WatchRequest(_message.Message):
     HEARTBEATS_FIELD_NUMBER: _builtins.int
     FILTER_FIELD_NUMBER: _builtins.int
     FIELDS_FIELD_NUMBER: _builtins.int
+    QUEUED_FIELD_NUMBER: _builtins.int
     start_key: _builtins.str
     """The inclusive start of a range to watch, in addition to `keys` and `prefixes`."""
     end_key: _builtins.str
@@ -1801,6 +1805,11 @@ class WatchRequest(_message.Message):
     heartbeats: _builtins.bool
     """Send an empty message first, and after every 4 seconds without another message, so that the
     client can detect a frozen node.
+    """
+    queued: _builtins.bool
+    """For the waiters of a lock, so that a release wakes only one of them. A node lines up the queued
+    watches of a key. The first receives changes at once, and the others at most once per second.
+    A message has only the key's latest change. Needs exactly one key.
     """
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1836,10 +1845,11 @@ class WatchRequest(_message.Message):
         heartbeats: _builtins.bool = ...,
         filter: _abc.Iterable[Global___FieldTest] | None = ...,
         fields: _abc.Iterable[_builtins.str] | None = ...,
+        queued: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_key", b"end_key", "fields", b"fields", "filter", b"filter", "heartbeats", b"heartbeats", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "start_key", b"start_key", "state", b"state", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_key", b"end_key", "fields", b"fields", "filter", b"filter", "heartbeats", b"heartbeats", "keys", b"keys", "keys_only", b"keys_only", "prefixes", b"prefixes", "queued", b"queued", "start_key", b"start_key", "state", b"state", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
