@@ -22,20 +22,20 @@ async function hold(me) {
   }
 }
 
-/** Writes only if the lock is still held. */
-async function write(lock, value) {
-  return (await kv.txn({ when: [lock.guard], do: [{ put: "example/report", value, ttl: 60 }] })).succeeded;
+/** Writes only if the lock is still held, and otherwise throws `lock-lost`. */
+function write(lock, value) {
+  return lock.transact((t) => t.put("example/report", value, { ttl: 60 }));
 }
 
 if (name !== undefined) await hold(name);
 
 const first = await kv.lock(key);
 console.log("the lock is taken:", (await kv.tryLock(key)) === undefined);
-console.log("the holder writes:", await write(first, 1));
+console.log("the holder writes:", await write(first, 1).then(() => "done"));
 await first.release();
 
 const second = await kv.lock(key, { timeoutMs: 30_000 });
 console.log("the next token is greater:", second.token > first.token);
-console.log("the former holder writes:", await write(first, 2));
+console.log("the former holder writes:", await write(first, 2).catch((error) => error.kind));
 await second.release();
 kv.close();

@@ -4,9 +4,10 @@ import { create } from "@bufbuild/protobuf";
 
 import { AggregateRequestSchema, type AggregateGroup as GroupMessage, type FieldTotals as TotalsMessage } from "../gen/kvstore/v1/kv_pb.js";
 import { pointerText } from "./arguments.js";
-import { INTERNALS, lowerBound, queryRequest, readRoute, type BaseClient } from "./client.js";
+import { INTERNALS, type BaseClient } from "./client.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import type { QueryCountOptions } from "./queries.js";
+import { lowerBound, queryRequest, readRoute } from "./requests.js";
 
 export interface AggregateOptions<Pointer extends string = string> extends Omit<QueryCountOptions, "orderBy" | "sort"> {
   /** The JSON Pointers of up to eight fields to total. Without any, the call only counts. */

@@ -1,6 +1,6 @@
 // Rejects arguments that protobuf cannot encode, with the same error reasons as the server.
 
-import type { CommentOptions, Entries } from "./client.js";
+import type { CommentOptions, Entries } from "./client-options.js";
 import type { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
 import { isPlainObject, typeName } from "./options.js";
@@ -70,6 +70,15 @@ export function version(name: string, value: unknown): bigint {
   return uint64(name, value, "INVALID_VERSION");
 }
 
+/** Validates the version of a condition. An absent version usually stands for a missing entry, as in `entry?.version`. */
+export function expectedVersion(name: string, value: unknown): bigint {
+  if (value === undefined || value === null) {
+    const remedy = "pass the result of get as ifUnchanged, or in a txn to unchanged(key, entry); for no condition, omit it";
+    throw invalid("INVALID_VERSION", `${name} is ${value}, which is not a version; ${remedy}`);
+  }
+  return version(name, value);
+}
+
 /** Returns the version that `key` has if it is still as a read returned it. */
 export function entryVersion(name: string, key: string, entry: Entry | undefined): bigint {
   if (entry === undefined) {
@@ -131,9 +140,16 @@ export function idOf(requestId: string | undefined): string {
   return requestId === undefined ? randomId() : text(requestId, "requestId", "INVALID_REQUEST_ID");
 }
 
-const HEX_DIGITS = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
+const ID_DIGITS = 32;
+const IDS_PER_BATCH = 128;
+
+/** The random hex digits that no id has used yet. They are generated in batches, because each call for randomness is slow. */
+let unusedDigits = "";
 
 /** Returns 128 random bits. `crypto.randomUUID` has fewer, and is unavailable on pages served over plain HTTP. */
 function randomId(): string {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => HEX_DIGITS[byte]).join("");
+  unusedDigits ||= crypto.getRandomValues(new Uint8Array((IDS_PER_BATCH * ID_DIGITS) / 2)).toHex();
+  const id = unusedDigits.slice(0, ID_DIGITS);
+  unusedDigits = unusedDigits.slice(ID_DIGITS);
+  return id;
 }

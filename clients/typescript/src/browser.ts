@@ -4,7 +4,8 @@ import { ConnectError, type Interceptor } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
 import type { Channel } from "./calls.js";
-import { BaseClient, type ClientOptions } from "./client.js";
+import type { ClientOptions } from "./client-options.js";
+import { BaseClient } from "./client.js";
 import { invalid } from "./errors.js";
 import { login, tokenOf } from "./login.js";
 import { checkClientOptions } from "./options.js";

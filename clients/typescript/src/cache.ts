@@ -52,8 +52,6 @@ export class Cache<E extends Entry = Entry> {
   readonly #bounds: Readonly<Record<Bound, number>>;
   readonly #onChange: CacheOptions["onChange"];
   readonly #decoder: Decoder | undefined;
-  /** The error of each cached entry that could not be decoded. */
-  readonly #mismatches = new WeakMap<Entry, unknown>();
   /** Ends the watch. Its reason is the error that reads throw. */
   readonly #end = new AbortController();
   #visible = new Map<string, Entry>();
@@ -112,13 +110,12 @@ export class Cache<E extends Entry = Entry> {
     if (!keyText(key).startsWith(this.#prefix)) {
       throw invalid("INVALID_KEY", `key ${JSON.stringify(key)} is outside the cached prefix ${JSON.stringify(this.#prefix)}`);
     }
-    const entry = this.#read().get(key);
-    return entry && this.#valid(entry);
+    return this.#read().get(key);
   }
 
   /** Returns a new array of all entries, in key order. */
   entries(): E[] {
-    return Array.from(this.#read().values(), (entry) => this.#valid(entry)).sort((a, b) => compareKeys(a.key, b.key));
+    return [...this.#read().values()].sort((a, b) => compareKeys(a.key, b.key));
   }
 
   /** The number of entries. */
@@ -145,13 +142,6 @@ export class Cache<E extends Entry = Entry> {
     this.#calls.check(undefined);
     this.#end.signal.throwIfAborted();
     return this.#visible as Map<string, E>;
-  }
-
-  #valid(entry: E): E {
-    if (this.#mismatches.has(entry)) {
-      throw this.#mismatches.get(entry);
-    }
-    return entry;
   }
 
   #fail(error: unknown): void {
@@ -202,13 +192,11 @@ export class Cache<E extends Entry = Entry> {
     try {
       return await decode(entry);
     } catch (error) {
-      if (!onInvalid) {
-        console.warn(`kvstore: the cache of ${JSON.stringify(this.#prefix)} has an invalid value`, error);
-        this.#mismatches.set(entry, error);
-        return entry;
+      if (onInvalid) {
+        await callback("onInvalid", entry.key, () => onInvalid(error as KvError));
+      } else {
+        console.warn(`kvstore: the cache of ${JSON.stringify(this.#prefix)} ignores an invalid value`, error);
       }
-
-      await callback("onInvalid", entry.key, () => onInvalid(error as KvError));
       return undefined;
     }
   }
@@ -247,9 +235,7 @@ export class Cache<E extends Entry = Entry> {
     this.#loaded = true;
   }
 
-  /** Calls `onChange`, for which an invalid value is a missing key. */
-  async #notify(key: string, ...entries: [Entry | undefined, Entry | undefined]): Promise<void> {
-    const [previous, current] = entries.map((entry) => (entry && this.#mismatches.has(entry) ? undefined : entry));
+  async #notify(key: string, previous: Entry | undefined, current: Entry | undefined): Promise<void> {
     const onChange = this.#onChange;
     if (!onChange || isSame(previous, current)) {
       return;

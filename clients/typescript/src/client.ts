@@ -8,200 +8,48 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import {
   BatchGetRequestSchema,
   BatchPutRequestSchema,
-  Consistency as ConsistencyEnum,
-  CountRequestSchema,
   DeleteRangeRequestSchema,
   DeleteRequestSchema,
   GetRequestSchema,
   PutRequestSchema,
-  QueryRequestSchema,
-  RangeRequestSchema,
-  type QueryRequest,
-  type QueryResponse,
-  type RangeResponse,
-  type StatsResponse,
-  type TxnRequest,
 } from "../gen/kvstore/v1/kv_pb.js";
-import { commentOf, entryVersion, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf } from "./arguments.js";
-import { rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
+import { commentOf, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf, rawBytes, touchTtl, ttlSeconds, uint, valueText } from "./arguments.js";
 import { Cache, type CacheOptions } from "./cache.js";
 import { Calls, HEDGED_WRITE, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
-import { folderItems, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
+import type { BatchPutOptions, ClientOptions, CountOptions, DeleteOptions, DeleteRangeOptions, Entries, GetOptions } from "./client-options.js";
+import type { ListFolderOptions, PatchOptions, PutOptions, RangeOptions, ReadOptions, ScanOptions, Stats } from "./client-options.js";
+import type { TouchOptions, TransactOptions, WriteOptions } from "./client-options.js";
+import type { JsonPatchOperation } from "./documents.js";
 import { Entry } from "./entry.js";
-import { invalid, KvError, undefinedOn } from "./errors.js";
+import { invalid, undefinedOn } from "./errors.js";
 import { jsonText } from "./json.js";
+import { lastRead, markPartial } from "./last-read.js";
 import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type ListLeasesOptions } from "./lease.js";
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
-import { Pager } from "./pager.js";
 import { pipelined } from "./pipeline.js";
-import { indexDefinition, indexInfo, indexName, planOf, selectionOf } from "./queries.js";
+import { indexDefinition, indexInfo, indexName } from "./queries.js";
 import type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
+import { Ranges } from "./ranges.js";
 import { awaitBuild } from "./readiness.js";
+import { bounds, freshness, lowerBound, readRoute, writeFields, writeRoute } from "./requests.js";
 import type { Router } from "./routing.js";
-import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
-import { someKey, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
+import { Runs } from "./runs.js";
+import type { Transaction } from "./transact.js";
+import { sendTxn, txnRequest, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
-
-export interface ClientOptions {
-  /**
-   * `http://host:port`, `https://host:port` or `host:port`; a URL may omit the port. Defaults to `KVSTORE_ENDPOINTS`
-   * (comma-separated), or else `http://127.0.0.1:9090` (`https://127.0.0.1:9090` with a security directory). In
-   * browsers, defaults to the page's origin. `host:port` uses TLS if there is a security directory or a token.
-   */
-  endpoints?: string | readonly string[] | undefined;
-  /**
-   * Node only: the directory that contains `ca.crt` and the client's credential, either `token`, or `tls.crt` and
-   * `tls.key`. Defaults to `KVSTORE_SECURITY_DIR`, if set.
-   */
-  security?: string | undefined;
-  /** An access token, mainly for browsers. It takes precedence over the token in `security`. */
-  token?: string | undefined;
-  /**
-   * Node only: `grpc` (the default, for the gRPC port) or `grpc-web` (for the HTTP port). Browsers always use
-   * `grpc-web`.
-   */
-  transport?: "grpc" | "grpc-web" | undefined;
-  /** The time limit in milliseconds for a call, including its retries. Defaults to 5000. */
-  timeoutMs?: number | undefined;
-  /**
-   * Node with `grpc` only: send calls directly to the replicas of their shard, if the advertised addresses are
-   * reachable. Defaults to true. Routing is disabled with a custom `connect`, or if only some endpoints use `https`.
-   */
-  routing?: boolean | undefined;
-  /** Let concurrent small calls share messages. Defaults to true. Pipelining is disabled with a custom `connect`. */
-  pipelining?: boolean | undefined;
-  /**
-   * Opens the connection to an endpoint, replacing `transport`. Use it for custom certificates, interceptors or
-   * proxies.
-   */
-  connect?: ((endpoint: string) => Channel) | undefined;
-}
-
-export interface WriteOptions extends CallOptions {
-  /** An idempotency key, 1 to 64 bytes. By default, each call generates a random id and keeps it across its retries. */
-  requestId?: string | undefined;
-}
-
-export interface CommentOptions {
-  /** A comment for the key history, 1 to 256 bytes. The write fails if no history policy covers any of its keys. */
-  comment?: string | undefined;
-}
-
-export interface TransactOptions extends CallOptions, CommentOptions {}
-
-export interface DeleteOptions extends WriteOptions, CommentOptions {
-  /**
-   * Write only if the key has this version; `0n` means only if the key does not exist. Otherwise throws
-   * `version-mismatch`. `undefined` means no condition, so use `ifUnchanged` instead of `entry?.version`.
-   */
-  ifVersion?: bigint | undefined;
-  /**
-   * Write only if the key is as `get` returned it. Otherwise throws `version-mismatch`. **`undefined` is a condition
-   * too**: the key must still be missing. Omit the option for an unconditional write.
-   */
-  ifUnchanged?: Entry | undefined;
-}
-
-export interface PutOptions extends DeleteOptions, ExpiryOptions {
-  /** Write only if the key exists, or else throw `key-not-found`. */
-  ifExists?: boolean | undefined;
-}
-
-export type TouchOptions = Omit<DeleteOptions, "comment">;
-
-export interface PatchOptions extends DeleteOptions {
-  /** Treat a missing key as `{}` instead of throwing `key-not-found`. */
-  create?: boolean | undefined;
-}
-
-export interface BatchPutOptions extends WriteOptions, CommentOptions {
-  /** Seconds until the keys expire, rounded up. If absent, the keys do not expire. */
-  ttl?: number | undefined;
-  /**
-   * Make the batch atomic per shard only, which is faster for bulk loading. After a failure, some shards may have
-   * stored their keys.
-   */
-  perShard?: boolean | undefined;
-}
-
-/** Keys with their values: an object's own properties, or a Map. */
-export type Entries<T> = ReadonlyMap<string, T> | Readonly<Record<string, T>>;
-
-/**
- * The consistency level of a read. Defaults to `linearizable`. `snapshot` also reads all keys and pages at one point in
- * time. `stale` reads from any replica. `lease` requires that the operator has enabled lease reads.
- */
-export type Consistency = "linearizable" | "snapshot" | "stale" | "lease";
-
-export interface ReadOptions extends CallOptions {
-  consistency?: Consistency | undefined;
-}
-
-export interface GetOptions extends ReadOptions {
-  /** Return only the part at this JSON Pointer, such as `/address/city`, or throw `field-not-found`. */
-  pointer?: string | undefined;
-}
-
-export interface ScanOptions extends ReadOptions, QueryOptions {
-  /** Restricts the range to keys with this prefix. */
-  prefix?: string | undefined;
-  /** The start of the range, inclusive. */
-  start?: string | undefined;
-  /** The end of the range, exclusive. */
-  end?: string | undefined;
-  /** The maximum total number of entries, at least 1. */
-  limit?: number | undefined;
-  /** Return keys in descending order. */
-  reverse?: boolean | undefined;
-  /** Omit the values. */
-  keysOnly?: boolean | undefined;
-}
-
-export interface RangeOptions extends ScanOptions {
-  /** The number of entries per page, from 1 to 10,000. Defaults to the server's page size (1000). */
-  pageSize?: number | undefined;
-}
-
-export interface ListFolderOptions extends RangeOptions {
-  /** The text that separates folder levels. Defaults to `/`. */
-  delimiter?: string | undefined;
-}
-
-export interface CountOptions extends ReadOptions, Pick<ScanOptions, "prefix" | "start" | "end" | "filter"> {}
-
-export interface DeleteRangeOptions extends CallOptions, CommentOptions {
-  /** Restricts the range to keys with this prefix. */
-  prefix?: string | undefined;
-  /** The start of the range, inclusive. It is a whole key, and must start with `prefix`. */
-  start?: string | undefined;
-  /** The end of the range, exclusive. Likewise a whole key. */
-  end?: string | undefined;
-  /** Must be true if there is no `prefix`, and `start` or `end` is missing or empty. The other bound still applies. */
-  all?: boolean | undefined;
-}
-
-/** The responding node's statistics, in total and per shard. */
-export type Stats = Omit<StatsResponse, "$typeName" | "$unknown">;
 
 /** The key of the method through which `keyHistory` and `aggregate` share a client's connections. */
 export const INTERNALS = Symbol.for("kvstore.internals");
 
 const TIMEOUT_MS = 5_000;
-const PAGE_SIZE = 1_000;
-
-const CONSISTENCY = {
-  linearizable: ConsistencyEnum.LINEARIZABLE,
-  snapshot: ConsistencyEnum.SNAPSHOT,
-  stale: ConsistencyEnum.STALE,
-  lease: ConsistencyEnum.LEASE,
-} as const;
 
 /** The common part of `Client` for Node and `Client` for browsers. */
 export abstract class BaseClient {
   readonly #calls: Calls;
+  readonly #ranges: Ranges;
 
   /** @internal */
   protected constructor(
@@ -224,6 +72,7 @@ export abstract class BaseClient {
     }
     const open = options.connect ?? (options.pipelining === false ? connect : (endpoint: string) => pipelined(connect(endpoint)));
     this.#calls = new Calls(list, open, options.timeoutMs ?? TIMEOUT_MS, clock);
+    this.#ranges = new Ranges(this.#calls);
     if (options.routing !== false && options.connect === undefined && list.every((url) => url.startsWith(this.#calls.scheme))) {
       this.#calls.router = route?.(this.#calls);
     }
@@ -237,7 +86,9 @@ export abstract class BaseClient {
   /** Stores `value` as JSON, replacing any existing value and its TTL. Returns the key's new version. */
   async put(key: string, value: unknown, options: PutOptions = {}): Promise<bigint> {
     checkOptions("put", options, SCHEMAS.put);
-    return this.#put(key, { case: "value", value: jsonText(value) }, options);
+    const previous = options.ifUnchanged;
+    const text = (previous && lastRead(previous)?.reader?.encodeUntyped(key, value, previous)) ?? jsonText(value);
+    return this.#put(key, { case: "value", value: typeof text === "string" ? text : await text }, options);
   }
 
   /** Stores already encoded JSON text byte for byte. */
@@ -269,7 +120,7 @@ export abstract class BaseClient {
     const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options), ...pointerOf(options) });
     return this.#calls
       .run(false, options, (stub, call) => stub.get(request, call), readRoute(key, options))
-      .then((response) => new Entry(response), undefinedOn("key-not-found"));
+      .then((response) => markPartial(new Entry(response), Boolean(options.pointer)), undefinedOn("key-not-found"));
   }
 
   /**
@@ -373,12 +224,7 @@ export abstract class BaseClient {
   /** Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not. */
   async txn(options: TxnOptions): Promise<TxnResult> {
     checkOptions("txn", options, SCHEMAS.txn);
-    return this.#txn({ ...txnRequest(options), ...commentOf(options) }, options);
-  }
-
-  async #txn(request: TxnRequest, options: CallOptions): Promise<TxnResult> {
-    const route = writeRoute(someKey(request));
-    return txnResult(await this.#calls.run(true, options, (stub, call) => stub.txn(request, call), route));
+    return sendTxn(this.#calls, { ...txnRequest(options), ...commentOf(options) }, options);
   }
 
   /**
@@ -388,32 +234,12 @@ export abstract class BaseClient {
    * must have no other side effects. It sees its own writes. They are committed when it returns, and discarded if it
    * throws. It must await every task that uses the transaction, which ends when the function returns.
    *
-   * `timeoutMs` covers all runs. If conflicts persist until then, the call throws `version-mismatch`.
+   * `timeoutMs` covers all runs. If conflicts persist until then, the call throws `version-mismatch`, and names
+   * the contended keys.
    */
   async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: TransactOptions = {}): Promise<T> {
     checkOptions("transact", options, SCHEMAS.transact);
-    const runs = new Runs(this.#calls, options);
-    const comment = commentOf(options);
-    // A request that only validates reads has no comment, which the server would reject.
-    const counts = async (request: TxnRequest | undefined): Promise<boolean> =>
-      request === undefined || (await this.#txn({ ...request, ...(request.operations.length > 0 && comment) }, runs.left())).succeeded;
-    for (; ; await runs.wait()) {
-      const transaction = new Transaction((key) => this.get(key, runs.left()));
-      let result: T;
-      try {
-        result = await run(transaction);
-      } catch (error) {
-        transaction.close();
-        // The exception may result from inconsistent reads, so rethrow it only if the reads validate.
-        if (transaction.failed || (await counts(transaction.ended(false)))) {
-          throw error;
-        }
-        continue;
-      }
-      if (await counts(await transaction.returned(result))) {
-        return result;
-      }
-    }
+    return new Runs(this, this.#calls, options).untilCommitted(run);
   }
 
   /**
@@ -422,7 +248,7 @@ export abstract class BaseClient {
    */
   async *range(options: RangeOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("range", options, SCHEMAS.range);
-    yield* this.#rangePager(options, queryOf(options), pageEntries).items(() => this.#calls.check(options.signal));
+    yield* this.#ranges.entries("range", options);
   }
 
   /**
@@ -435,29 +261,7 @@ export abstract class BaseClient {
    */
   async *scan(options: ScanOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("scan", options, SCHEMAS.scan);
-    const query = queryOf(options);
-    const deadline = options.timeoutMs === undefined ? undefined : this.#calls.deadline(options);
-    // Returns the time left for a call, or throws if the scan must end.
-    const check = (): number | undefined => {
-      this.#calls.check(options.signal);
-      const leftMs = deadline === undefined ? undefined : deadline - this.#calls.clock.now();
-      if (leftMs !== undefined && leftMs <= 0) {
-        throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", `the scan did not finish within its timeoutMs of ${options.timeoutMs}`);
-      }
-      return leftMs;
-    };
-
-    let { consistency = "linearizable" } = options;
-    let pager = this.#rangePager(options, query, pageEntries, check);
-    if (consistency === "linearizable") {
-      // A single page is atomic, so try without a snapshot first: a cross-shard snapshot briefly pauses all writes.
-      await pager.read();
-      if (!pager.done) {
-        consistency = "snapshot";
-        pager = this.#rangePager({ ...options, consistency }, query, pageEntries, check);
-      }
-    }
-    yield* pager.items(check, consistency === "snapshot");
+    yield* this.#ranges.scan(options);
   }
 
   /**
@@ -467,99 +271,37 @@ export abstract class BaseClient {
    */
   async *listFolder(options: ListFolderOptions = {}): AsyncGenerator<Entry | string, void, undefined> {
     checkOptions("listFolder", options, SCHEMAS.listFolder);
-    const delimiter = text(options.delimiter ?? "/", "delimiter", "INVALID_REQUEST");
-    if (delimiter === "") {
-      throw invalid("INVALID_REQUEST", "delimiter is empty; use range to list all keys");
-    }
-    const pager = this.#rangePager(options, { ...queryOf(options), delimiter }, (page) => folderItems(page, options.reverse === true));
-    yield* pager.items(() => this.#calls.check(options.signal));
-  }
-
-  /** Returns a pager over Range calls. `timeoutMs` returns the timeout of the next page. */
-  #rangePager<T>(
-    options: RangeOptions,
-    query: Query & { delimiter?: string },
-    itemsOf: (page: RangeResponse) => T[],
-    timeoutMs = () => options.timeoutMs,
-  ): Pager<T> {
-    const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...query });
-    const route = readRoute(lowerBound(options), options);
-    // Abort the page when the client is closed, because a browser's channel has no connection to close.
-    const fetch = (signal: AbortSignal) => {
-      const page = { signal: options.signal, headers: options.headers, timeoutMs: timeoutMs() };
-      return this.#calls.run(false, page, (stub, call) => stub.range(request, { ...call, signal }), route);
-    };
-    return this.#pager(options, request, itemsOf, () => this.#calls.abortable(options.signal, fetch));
-  }
-
-  /** Returns a pager that sets the limit and the token of `request` before `fetch` sends it. */
-  #pager<Response extends { nextPageToken: string }, T>(
-    options: Omit<RangeOptions, "filter">,
-    request: { limit?: number | undefined; pageToken: string },
-    itemsOf: (page: Response) => T[],
-    fetch: () => Promise<Response>,
-  ): Pager<T> {
-    return new Pager(this.#calls.clock, limitOf(options) ?? Infinity, async (atMost, pageToken) => {
-      request.limit = pageLimit(options, atMost);
-      request.pageToken = pageToken;
-      const page = await fetch();
-      return { items: itemsOf(page), nextPageToken: page.nextPageToken };
-    });
+    yield* this.#ranges.folder(options);
   }
 
   /** Counts the keys that `range` would return. The server counts in pages, and `timeoutMs` applies to each page. */
   async count(options: CountOptions = {}): Promise<number> {
     checkOptions("count", options, SCHEMAS.count);
-    const request = create(CountRequestSchema, { ...bounds(options), ...freshness(options), filter: queryOf(options).filter });
-    const route = readRoute(lowerBound(options), options);
-    let total = 0;
-    do {
-      const page = await this.#calls.run(false, options, (stub, call) => stub.count(request, call), route);
-      total += Number(page.count);
-      request.pageToken = page.nextPageToken;
-    } while (request.pageToken !== "");
-    return total;
+    return this.#ranges.count("range", options);
   }
 
-  /** Like `range`, but can also order by fields and test membership. */
+  /** Like `range`, but can also order by fields and select an index. */
   async *query(options: DocumentQueryOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("query", options, SCHEMAS.query);
-    const request = queryRequest(options);
-    const pager = this.#pager<QueryResponse, Entry>(options, request, pageEntries, () => this.#query(request, options));
-    yield* pager.items(() => this.#calls.check(options.signal));
+    yield* this.#ranges.entries("query", options);
   }
 
   /** Reads one page of a `query`, for example to serve one page of a web application. */
   async queryPage(options: QueryPageOptions = {}): Promise<QueryPage> {
     checkOptions("queryPage", options, SCHEMAS.queryPage);
-    const page = await this.#query(pageRequest(options), options);
-    return { entries: pageEntries(page), nextPageToken: page.nextPageToken || undefined };
+    return this.#ranges.page(options);
   }
 
   /** Counts the entries that `query` would return. `timeoutMs` applies to each page. */
   async queryCount(options: QueryCountOptions = {}): Promise<number> {
     checkOptions("queryCount", options, SCHEMAS.queryCount);
-    const request = { ...queryRequest(options), countOnly: true };
-
-    let total = 0;
-    do {
-      const page = await this.#query(request, options);
-      total += Number(page.count);
-      request.pageToken = page.nextPageToken;
-    } while (request.pageToken !== "");
-    return total;
+    return this.#ranges.count("query", options);
   }
 
   /** Reads the first page of a `query`, and returns how the page was read. */
   async explain(options: DocumentQueryOptions = {}): Promise<QueryPlan> {
     checkOptions("explain", options, SCHEMAS.query);
-    const limit = pageLimit(options, limitOf(options) ?? Infinity);
-    return planOf(await this.#query({ ...queryRequest(options), ...(limit !== undefined && { limit }), explain: true }, options));
-  }
-
-  async #query(request: QueryRequest, options: DocumentQueryOptions): Promise<QueryResponse> {
-    const route = readRoute(lowerBound(options), options);
-    return this.#calls.run(false, options, (stub, call) => stub.query(request, call), route);
+    return this.#ranges.explain(options);
   }
 
   /**
@@ -710,7 +452,7 @@ export abstract class BaseClient {
   /** Returns the leader election whose key is `name`, without sending a request. */
   election(name: string): Election {
     rejectOptions("election", arguments[1]);
-    return new Election(this, name);
+    return new Election(this, this.#calls, name);
   }
 
   /** Returns the storage and operation statistics of the responding node. */
@@ -737,84 +479,4 @@ function endpointUrl(endpoint: string, defaultScheme: string): string {
     // Fall through to the error below.
   }
   throw invalid("INVALID_ENDPOINT", `endpoint ${JSON.stringify(endpoint)} is not http://host:port, https://host:port or host:port`);
-}
-
-export function queryRequest(options: DocumentQueryOptions): QueryRequest {
-  return create(QueryRequestSchema, { ...bounds(options), ...freshness(options), ...selectionOf(options) });
-}
-
-/** Returns the request for a single page, whose size is `limit`. */
-function pageRequest(options: QueryPageOptions): QueryRequest {
-  const { limit, pageToken = "" } = options;
-  return {
-    ...queryRequest(options),
-    ...(limit !== undefined && { limit: uint("limit", limit, "INVALID_LIMIT") }),
-    pageToken: text(pageToken, "pageToken", "INVALID_PAGE_TOKEN"),
-  };
-}
-
-function pageEntries({ items }: RangeResponse | QueryResponse): Entry[] {
-  return items.map((item) => new Entry(item));
-}
-
-function writeRoute(key: string | undefined): Route {
-  return { key, policy: "leader-unless-busy", mayHedge: true };
-}
-
-export function readRoute(key: string | undefined, { consistency }: ReadOptions): Route {
-  // The leader holds the lease, and one node holds a snapshot's view for all pages.
-  const pinned = consistency === "lease" || consistency === "snapshot";
-  return { key: consistency === "stale" ? undefined : key, policy: pinned ? "leader" : "any-replica" };
-}
-
-/** Returns the first possible key of a non-empty range. */
-export function lowerBound({ prefix = "", start = "" }: Omit<ScanOptions, "filter">): string {
-  return start.startsWith(prefix) ? start : prefix;
-}
-
-/** Returns the size of the next page if `left` items remain, or `undefined` for the server's configured page size. */
-function pageLimit({ pageSize }: Pick<RangeOptions, "pageSize">, left: number): number | undefined {
-  if (pageSize === undefined) {
-    return left < PAGE_SIZE ? left : undefined;
-  }
-  return Math.min(left, uint("pageSize", pageSize, "INVALID_LIMIT"));
-}
-
-function limitOf({ limit }: Omit<ScanOptions, "filter">): number | undefined {
-  return limit === undefined ? undefined : uint("limit", limit, "INVALID_LIMIT", Number.MAX_SAFE_INTEGER);
-}
-
-/** Returns the fields common to single-key writes. They are built once per call, so that retries share the request id. */
-export function writeFields(key: string, options: DeleteOptions): { ifVersion?: bigint; requestId: string; comment?: string } {
-  const { ifVersion } = options;
-  const common = { requestId: idOf(options.requestId), ...commentOf(options) };
-  if ("ifUnchanged" in options) {
-    if (ifVersion !== undefined) {
-      throw invalid("INVALID_OPTION", "ifUnchanged and ifVersion are both set; omit one");
-    }
-    return { ifVersion: entryVersion("ifUnchanged", key, options.ifUnchanged), ...common };
-  }
-
-  return { ...(ifVersion !== undefined && { ifVersion: version("ifVersion", ifVersion) }), ...common };
-}
-
-function freshness({ consistency }: ReadOptions): { consistency?: ConsistencyEnum } {
-  if (consistency === undefined) {
-    return {};
-  }
-  const known = CONSISTENCY[consistency];
-  if (known === undefined) {
-    throw invalid("INVALID_CONSISTENCY", `consistency is ${consistency}; allowed values are ${Object.keys(CONSISTENCY).join(", ")}`);
-  }
-  return { consistency: known };
-}
-
-function bounds({ prefix, start = "", end = "", reverse, keysOnly }: Omit<ScanOptions, "filter">) {
-  return {
-    startKey: text(start, "start", "INVALID_KEY"),
-    endKey: text(end, "end", "INVALID_KEY"),
-    ...(prefix !== undefined && { prefix: text(prefix, "prefix", "INVALID_KEY") }),
-    reverse: reverse === true,
-    keysOnly: keysOnly === true,
-  };
 }

@@ -2,11 +2,11 @@
 
 import { create } from "@bufbuild/protobuf";
 
-import { FieldTestSchema, type FieldTest as FieldTestMessage, type RangeResponse } from "../gen/kvstore/v1/kv_pb.js";
+import { FieldTestSchema, type FieldTest as FieldTestMessage } from "../gen/kvstore/v1/kv_pb.js";
 import { only, pointerText, valueText, type Members } from "./arguments.js";
-import { Entry } from "./entry.js";
+import type { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
-import { jsonText } from "./json.js";
+import { operandText } from "./json.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 
 /** One operation of a JSON Patch (RFC 6902). `path` and `from` are JSON Pointers. */
@@ -15,7 +15,7 @@ export type JsonPatchOperation =
   | { readonly op: "move" | "copy"; readonly path: string; readonly from: string }
   | { readonly op: "remove"; readonly path: string };
 
-/** A comparison operator. Only two numbers or two strings have an order. */
+/** A comparison operator. Only two numbers or two strings have an order. Two RFC 3339 times compare as instants. */
 export type Comparison = "==" | "!=" | "<" | "<=" | ">" | ">=";
 
 /**
@@ -58,13 +58,13 @@ export function fieldTestMessage(test: unknown, where: string): FieldTestMessage
     return create(FieldTestSchema, { pointer, test: { case: "exists", value: given["exists"] === true } });
   }
   if (isMembershipOp(given["op"])) {
-    throw invalid("INVALID_REQUEST", `${where}: only queries accept the op "${given["op"]}"; use query, queryPage or queryCount`);
+    throw invalid("INVALID_REQUEST", `${where}: only ranges, scans, counts and queries accept the op "${given["op"]}"`);
   }
   const op = given["op"] as Comparison;
   if (!Object.hasOwn(TESTS, op)) {
     throw invalid("INVALID_REQUEST", `${where}: op is "${op}"; allowed values are ${Object.keys(TESTS).join(", ")}`);
   }
-  const value = operand === "text" ? valueText(given["text"]) : jsonText(given["value"]);
+  const value = operand === "text" ? valueText(given["text"]) : operandText(given["value"]);
   return create(FieldTestSchema, { pointer, test: { case: TESTS[op], value } });
 }
 
@@ -76,9 +76,9 @@ export function queryOf({ filter, fields }: QueryOptions): Query {
 }
 
 /** Merges a page's entries and common prefixes in key order. */
-export function folderItems({ items, prefixes }: RangeResponse, reverse: boolean): (Entry | string)[] {
+export function folderItems(entries: Entry[], prefixes: string[], reverse: boolean): (Entry | string)[] {
   const keyOf = (item: Entry | string): string => (typeof item === "string" ? item : item.key);
-  return [...items.map((item) => new Entry(item)), ...prefixes].sort((a, b) => (reverse ? -1 : 1) * compareKeys(keyOf(a), keyOf(b)));
+  return [...entries, ...prefixes].sort((a, b) => (reverse ? -1 : 1) * compareKeys(keyOf(a), keyOf(b)));
 }
 
 /** Compares by code point, which equals the server's order of UTF-8 bytes. `<` would compare UTF-16 code units. */

@@ -3,6 +3,7 @@
 import { base64Encode } from "@bufbuild/protobuf/wire";
 
 import type { GetResponse, Item } from "../gen/kvstore/v1/kv_pb.js";
+import { parseNumbers, untypedForm } from "./numbers.js";
 
 /**
  * A key with its value. The value is JSON (`text` is set) or raw bytes (`raw` is set). With `keysOnly`, neither is set.
@@ -32,14 +33,18 @@ export class Entry {
     }
   }
 
-  /** Decodes the value with `JSON.parse`. Numbers above 2^53 lose precision; use `text` for their exact digits. */
+  /**
+   * Parses the value, and keeps every number. An integer that a double would change is a `bigint`, and such a decimal is
+   * an `ExactNumber`.
+   */
   json<T = unknown>(): T {
     if (this.text === undefined) {
       const what = this.raw === undefined ? "was read without its value (keysOnly)" : "holds raw bytes, not JSON";
       throw new TypeError(`the entry of key ${JSON.stringify(this.key)} ${what}`);
     }
-    return JSON.parse(this.text) as T;
+    return parseNumbers(this.text, untypedForm) as T;
   }
+
   /**
    * Serializes the entry for `JSON.stringify`, with `version` and `lease` as decimal strings and `raw` as base64.
    * There is no inverse; pass `BigInt(version)` to `ifVersion`.

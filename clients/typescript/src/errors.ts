@@ -40,6 +40,7 @@ export type KvErrorCode = (typeof CODES)[Code];
  * - `key-not-found`: the key of a touch or patch does not exist.
  * - `field-not-found`: the key exists, but its document has no part at the JSON Pointer.
  * - `lease-not-found`: the lease has expired, was revoked or never existed. Grant a new lease.
+ * - `lock-lost`: a lock did not last until the end of its block or transaction, so another holder may have run.
  * - `patch-failed`: the patch does not apply to the stored document. Nothing was written.
  * - `unsupported`: not applied, because the node, or a proxy in front of it, does not implement the call.
  * - `overloaded`: not applied, because a server limit was reached. Reduce the request rate.
@@ -58,6 +59,7 @@ export type KvErrorKind =
   | "key-not-found"
   | "field-not-found"
   | "lease-not-found"
+  | "lock-lost"
   | "patch-failed"
   | "unsupported"
   | "overloaded"
@@ -115,6 +117,10 @@ function tenantOverQuota(reason: string, metadata: Readonly<Record<string, strin
 /** Returns the error for a request that is rejected before it is sent, with the reason that the server would use. */
 export function invalid(reason: string, message: string): KvError {
   return new KvError("invalid-argument", "INVALID_ARGUMENT", reason, message);
+}
+
+export function lockLost(name: string, consequence: string): KvError {
+  return new KvError("lock-lost", "ABORTED", "LOCK_LOST", `lock ${JSON.stringify(name)} was lost, ${consequence}`, { key: name });
 }
 
 /** Returns a rejection handler that turns errors of one kind into `undefined`. */

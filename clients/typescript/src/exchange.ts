@@ -6,11 +6,12 @@
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders, type OutgoingHttpHeaders } from "node:http2";
 import { setImmediate } from "node:timers";
 
-import { create, fromBinary, toBinary, type DescMethod, type Message } from "@bufbuild/protobuf";
+import { create, fromBinary, isMessage, toBinary, type DescMessage, type DescMethod, type Message } from "@bufbuild/protobuf";
+import { BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
 import { Code, ConnectError, type Transport } from "@connectrpc/connect";
 
 import { StatusSchema } from "../gen/google/rpc/status_pb.js";
-import { PipelineService, type PipelineResponse } from "../gen/kvstore/v1/kv_pb.js";
+import { PipelineService, PutRequestSchema, type PipelineResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { errorOfStatus } from "./errors.js";
 import type { Token } from "./login.js";
 import { isPlain, type PipelineTransport } from "./pipeline.js";
@@ -18,6 +19,9 @@ import type { ConnectionPool } from "./pool.js";
 
 /** The size of the gRPC frame header: a compression flag and the length. */
 export const FRAME_HEAD_BYTES = 5;
+
+/** The length from which the value of a put is encoded directly into its frame. */
+const LARGE_TEXT_LENGTH = 4 << 10;
 
 /** gRPC's codes for the HTTP errors of a proxy. */
 const HTTP_CODES: Readonly<Record<number, Code>> = {
@@ -71,7 +75,7 @@ export class Exchanges {
   };
 
   #run(method: DescMethod, request: Message, { timeoutMs, headers, signal }: CallOptions, receive: Receiver): Promise<void> {
-    const body = frame(toBinary(method.input, request));
+    const body = encode(method.input, request);
     const sent = this.#headers(headers, timeoutMs);
 
     return new Promise((resolve, reject) => {
@@ -125,10 +129,28 @@ export class Exchanges {
   }
 }
 
-function frame(message: Uint8Array): Buffer {
-  const framed = Buffer.allocUnsafe(FRAME_HEAD_BYTES + message.length);
+function encode(schema: DescMessage, request: Message): Buffer {
+  if (!isMessage(request, PutRequestSchema) || request.content.case !== "value" || request.content.value.length < LARGE_TEXT_LENGTH) {
+    return frame(toBinary(schema, request));
+  }
+
+  // `toBinary` would allocate several times the text's size, which soon forces a garbage collection. Protobuf fields may
+  // come in any order, so the text can follow the others.
+  const text = request.content.value;
+  const textBytes = Buffer.byteLength(text);
+  const others = toBinary(PutRequestSchema, { ...request, content: { case: undefined } });
+  const head = new BinaryWriter().raw(others).tag(PutRequestSchema.field.value.number, WireType.LengthDelimited).uint32(textBytes).finish();
+
+  const framed = frame(head, textBytes);
+  framed.write(text, framed.length - textBytes);
+  return framed;
+}
+
+/** Frames a message, of which the caller writes the last `restBytes` itself. */
+function frame(message: Uint8Array, restBytes = 0): Buffer {
+  const framed = Buffer.allocUnsafe(FRAME_HEAD_BYTES + message.length + restBytes);
   framed[0] = 0;
-  framed.writeUInt32BE(message.length, 1);
+  framed.writeUInt32BE(message.length + restBytes, 1);
   framed.set(message, FRAME_HEAD_BYTES);
   return framed;
 }
@@ -227,8 +249,9 @@ class FrameReader {
         throw new ConnectError("protocol error: a response is compressed, although no compression was offered", Code.Internal);
       }
 
-      // A copy, because a decoded raw value refers to these bytes, and must not expose Node's shared buffers.
-      receive(new Uint8Array(data.subarray(FRAME_HEAD_BYTES, this.#needed)));
+      // A decoded raw value refers to these bytes, and must not expose Node's shared buffers, so copy those.
+      const isShared = data.buffer.byteLength !== this.#needed || data === chunk;
+      receive(isShared ? new Uint8Array(data.subarray(FRAME_HEAD_BYTES, this.#needed)) : new Uint8Array(data.buffer, FRAME_HEAD_BYTES));
       data = data.subarray(this.#needed);
     }
     this.#chunks = data.length === 0 ? [] : [data];

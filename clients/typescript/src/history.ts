@@ -2,13 +2,15 @@
 
 import { commentOf, expiry, idOf, keyText, text, uint, version } from "./arguments.js";
 import { HEDGED_WRITE, type CallOptions, type Calls } from "./calls.js";
-import { INTERNALS, writeFields, type BaseClient, type CommentOptions, type DeleteOptions } from "./client.js";
+import type { CommentOptions, DeleteOptions } from "./client-options.js";
+import { INTERNALS, type BaseClient } from "./client.js";
 import type { Entry } from "./entry.js";
 import { invalid, KvError, undefinedOn } from "./errors.js";
 import { keyVersionOf, pastEntryOf, policyOf, required } from "./history-types.js";
 import type { HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
 import { CALL, checkOptions, isPlainObject, type Schema } from "./options.js";
 import { awaitBuild } from "./readiness.js";
+import { writeFields } from "./requests.js";
 
 /** Selects the keys of a policy by a pattern instead of a prefix. */
 export interface HistoryPattern {

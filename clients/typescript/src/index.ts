@@ -23,7 +23,7 @@ export type {
   TouchOptions,
   TransactOptions,
   WriteOptions,
-} from "./client.js";
+} from "./client-options.js";
 export type { Comparison, FieldTest, JsonPatchOperation, QueryOptions } from "./documents.js";
 export { Entry } from "./entry.js";
 export { KvError, type KvErrorCode, type KvErrorKind } from "./errors.js";
@@ -33,13 +33,15 @@ export type { HistoryPattern, KeyHistory, PurgeHistoryOptions, RangeAtOptions, R
 export type { HistoryOperation, HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
 export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
+export { ExactNumber } from "./numbers.js";
 export type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, MembershipTest, QueryPage, QueryPlan } from "./queries.js";
 export type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
-export type { StandardSchema, TypedEntry } from "./schema.js";
-export type { ExpiryOptions, Transaction } from "./transact.js";
+export type { TypedEntry } from "./schema.js";
+export type { AddOptions, ExpiryOptions, Transaction } from "./transact.js";
 export type { Condition, Content, Operation, OperationResult, TxnOptions, TxnResult } from "./txn.js";
 export { unchanged } from "./txn.js";
 export { typed, type TypedChange, type TypedClient, type TypedQueryPage, type TypedTransaction } from "./typed.js";
 export type { TypedCacheOptions, TypedOptions } from "./typed.js";
+export type { StandardSchema } from "./validator.js";
 export { applyChange, type Change, type GoneChange, type Notice, type PutChange, type WatchOptions } from "./watch.js";
 export type { FilteredChange, FilteredWatchOptions, UnmatchedChange } from "./watch.js";

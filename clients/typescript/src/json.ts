@@ -1,94 +1,176 @@
 // Encodes a value as JSON, or reports the part that JSON cannot represent. `JSON.stringify` would silently write `null`
 // or omit that part.
 
+import type { Members } from "./data.js";
 import { invalid } from "./errors.js";
+import { numberOf, parseNumbers } from "./numbers.js";
 import { typeName } from "./options.js";
 
 /** A part of a value that JSON cannot express. */
-interface Fault {
-  /** The path from the root value to this part. */
-  readonly path: string;
-  readonly what: string;
-  /** True if `JSON.stringify` throws a TypeError for this part, in which case `jsonText` does too. */
-  readonly thrown?: boolean;
-  /** True for an object whose content the caller can extract. */
-  readonly convertible?: boolean;
+class Fault {
+  /** The path from the root value to this part. It grows while the fault propagates. */
+  path = "";
+
+  constructor(
+    readonly what: string,
+    readonly remedy = "",
+  ) {}
 }
 
-const UNDEFINED: Fault = { path: "", what: "undefined" };
+const CYCLE = "an object that contains itself";
 
-/**
- * Encodes a value like `JSON.stringify`, but rejects anything that would be lost. Error messages refer to the value as
- * `name`. A bigint is rejected too, unless `allowsBigints` is set, which writes it as a number.
- */
-export function jsonText(value: unknown, name = "value", { allowsBigints = false } = {}): string {
-  let text: string | undefined;
-  let refused: unknown;
-  try {
-    text = JSON.stringify(value, allowsBigints ? bigintAsNumber : undefined) as string | undefined;
-  } catch (thrown) {
-    refused = thrown;
-  }
-  const fault = faultOf(value, "", { ancestors: [], allowsBigints });
-  if (fault !== undefined) {
-    const remedy = fault.convertible ? "; convert it to plain data, or give it a toJSON method" : "";
-    const message = `${name}${fault.path} is ${fault.what}, which JSON cannot express${remedy}`;
-    throw fault.thrown ? new TypeError(message, { cause: refused }) : invalid("INVALID_JSON", message);
-  }
-  if (text === undefined) {
-    throw refused; // Thrown by a caller's toJSON method.
-  }
-  return text;
+/** Encodes a value like `JSON.stringify`, but writes a bigint as a number, and rejects anything that would be lost. */
+export function jsonText(value: unknown, name = "value"): string {
+  return JSON.stringify(new Conversion().run(value, name));
 }
 
-function bigintAsNumber(_key: string, value: unknown): unknown {
-  return typeof value === "bigint" ? JSON.rawJSON(String(value)) : value;
+/** Encodes the operand of a test. A zoned time becomes an instant, because its JSON has a zone name, which RFC 3339 lacks. */
+export function operandText(operand: unknown): string {
+  const comparable = (value: unknown): unknown => (typeName(value) === "Temporal.ZonedDateTime" ? (value as { toInstant(): unknown }).toInstant() : value);
+  return jsonText(Array.isArray(operand) ? operand.map(comparable) : comparable(operand));
 }
 
-/** The state of a search for a fault. */
-interface Walk {
-  readonly ancestors: object[];
-  readonly allowsBigints: boolean;
+/** Converts a value to the JSON data that parsing its text would return. */
+export class Conversion {
+  /** True if a `toJSON` method has replaced a part. */
+  usedToJson = false;
+  readonly #ancestors: object[] = [];
+
+  /** Error messages refer to the value as `name`. A cycle throws a TypeError, as in `JSON.stringify`. */
+  run(value: unknown, name: string): unknown {
+    try {
+      return this.#required(value, "");
+    } catch (thrown) {
+      if (!(thrown instanceof Fault)) {
+        throw thrown;
+      }
+      const message = `${name}${thrown.path} is ${thrown.what}, which JSON cannot express${thrown.remedy}`;
+      throw thrown.what === CYCLE ? new TypeError(message) : invalid("INVALID_JSON", message);
+    }
+  }
+
+  #required(value: unknown, key: string | number): unknown {
+    const data = this.#convert(value, key);
+    if (data === undefined) {
+      throw new Fault("undefined");
+    }
+    return data;
+  }
+
+  /** `key` is the value's property name, which `toJSON` receives. */
+  #convert(value: unknown, key: string | number): unknown {
+    const toJSON = typeof value === "object" ? (value as { toJSON?: unknown } | null)?.toJSON : undefined;
+    if (typeof toJSON !== "function") {
+      return this.#content(value);
+    }
+
+    const replacement: unknown = toJSON.call(value, String(key));
+    if (replacement === null && typeName(value) === "Date") {
+      throw new Fault("an invalid date");
+    }
+    this.usedToJson = true;
+    return this.#content(replacement);
+  }
+
+  #content(value: unknown): unknown {
+    switch (typeof value) {
+      case "object":
+        return value === null ? null : this.#object(value);
+      case "number":
+        if (!Number.isFinite(value)) {
+          throw new Fault(String(value));
+        }
+        return Math.abs(value) <= Number.MAX_SAFE_INTEGER ? value : numberOf(String(value));
+      case "bigint":
+        return numberOf(String(value));
+      case "function":
+      case "symbol":
+        throw new Fault(`a ${typeof value}`);
+      default:
+        return value;
+    }
+  }
+
+  #object(object: object): unknown {
+    if (this.#ancestors.includes(object)) {
+      throw new Fault(CYCLE);
+    }
+
+    const isArray = Array.isArray(object);
+    if (!isArray && object.constructor !== Object) {
+      if (JSON.isRawJSON(object)) {
+        return parseNumbers(object.rawJSON);
+      }
+      if (/^(Number|String|Boolean|BigInt)$/.test(typeName(object)) && typeof object.valueOf() !== "object") {
+        return this.#content(object.valueOf());
+      }
+      checkContent(object);
+    }
+
+    this.#ancestors.push(object);
+    const data = isArray ? this.#elements(object) : this.#members(object);
+    this.#ancestors.pop();
+    return data;
+  }
+
+  #elements(array: readonly unknown[]): unknown[] {
+    const data: unknown[] = [];
+    try {
+      while (data.length < array.length) {
+        data.push(this.#required(array[data.length], data.length));
+      }
+    } catch (thrown) {
+      throw below(data.length, thrown);
+    }
+    return data;
+  }
+
+  /** An undefined property counts as absent, as usual in JavaScript. */
+  #members(object: object): Members {
+    const data: Members = { ...object };
+    let isEmpty = true;
+    for (const name in data) {
+      isEmpty = false;
+      const part = data[name];
+      if (typeof part === "string") {
+        continue;
+      }
+
+      try {
+        const converted = this.#convert(part, name);
+        if (converted === undefined) {
+          delete data[name];
+        } else if (converted !== part) {
+          data[name] = converted;
+        }
+      } catch (thrown) {
+        throw below(name, thrown);
+      }
+    }
+
+    if (isEmpty) {
+      checkContent(object);
+    }
+    return data;
+  }
 }
 
-/** Finds the first unencodable part of a value. `key` is the value's property name. */
-function faultOf(given: unknown, key: string | number, walk: Walk): Fault | undefined {
-  const value = written(given, String(key));
-  switch (typeof value) {
-    case "string":
-    case "boolean":
-      return undefined;
-    case "number":
-      return Number.isFinite(value) ? undefined : { path: "", what: String(value) };
-    case "undefined":
-      return UNDEFINED;
-    case "bigint":
-      return walk.allowsBigints ? undefined : { path: "", what: "a bigint", thrown: true };
-    case "function":
-    case "symbol":
-      return { path: "", what: `a ${typeof value}` };
+/** Adds a step to the path of a fault. */
+function below(key: string | number, thrown: unknown): unknown {
+  if (thrown instanceof Fault) {
+    const isIdentifier = typeof key === "string" && /^[\p{L}_$][\p{L}\p{N}_$]*$/u.test(key);
+    thrown.path = (isIdentifier ? `.${key}` : `[${JSON.stringify(key)}]`) + thrown.path;
   }
-  const object = value as object | null;
-  if (object === null) {
-    return typeName(given) === "Date" ? { path: "", what: "an invalid date" } : undefined;
-  }
-  if (walk.ancestors.includes(object)) {
-    return { path: "", what: "an object that contains itself", thrown: true };
-  }
+  return thrown;
+}
 
+function checkContent(object: object): void {
   const type = typeName(object);
-  if (/^(Number|String|Boolean|BigInt)$/.test(type) && typeof object.valueOf() !== "object") {
-    return faultOf(object.valueOf(), key, walk);
-  }
   if (hidesContent(object, type)) {
     const name = object.constructor?.name || type;
-    return { path: "", what: `${/^[AEIO]/.test(name) ? "an" : "a"} ${name}`, convertible: type !== "Promise" };
+    const remedy = type === "Promise" ? "" : "; convert it to plain data, or give it a toJSON method";
+    throw new Fault(`${/^[AEIO]/.test(name) ? "an" : "a"} ${name}`, remedy);
   }
-
-  walk.ancestors.push(object);
-  const fault = Array.isArray(object) ? faultInArray(object, walk) : faultInObject(object as Record<string, unknown>, walk);
-  walk.ancestors.pop();
-  return fault;
 }
 
 /** True if the object's content is not in its enumerable properties, which are all that `JSON.stringify` encodes. */
@@ -118,35 +200,4 @@ function hasPrivateFields(object: object): boolean {
     }
   }
   return false;
-}
-
-function faultInArray(items: readonly unknown[], walk: Walk): Fault | undefined {
-  for (let index = 0; index < items.length; index++) {
-    const fault = faultOf(items[index], index, walk);
-    if (fault !== undefined) {
-      return { ...fault, path: `[${index}]${fault.path}` };
-    }
-  }
-  return undefined;
-}
-
-/** An undefined property counts as absent, as usual in JavaScript. */
-function faultInObject(members: Readonly<Record<string, unknown>>, walk: Walk): Fault | undefined {
-  for (const key of Object.keys(members)) {
-    const fault = faultOf(members[key], key, walk);
-    if (fault !== undefined && fault !== UNDEFINED) {
-      const step = /^[\p{L}_$][\p{L}\p{N}_$]*$/u.test(key) ? `.${key}` : `[${JSON.stringify(key)}]`;
-      return { ...fault, path: step + fault.path };
-    }
-  }
-  return undefined;
-}
-
-/** Returns the value that `JSON.stringify` would encode instead. For example, a Date becomes a string. */
-function written(value: unknown, key: string): unknown {
-  if ((typeof value === "object" && value !== null) || typeof value === "bigint") {
-    const { toJSON } = value as { toJSON?: unknown };
-    return typeof toJSON === "function" ? (toJSON.call(value, key) as unknown) : value;
-  }
-  return value;
 }

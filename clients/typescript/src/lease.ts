@@ -56,6 +56,8 @@ export class Lease {
   #sent: number;
   #lastError: unknown;
   #closed = false;
+  /** True once the server has reported the end of the lease. */
+  #ended = false;
 
   /** @internal */
   constructor(
@@ -114,6 +116,11 @@ export class Lease {
     return !this.#closed && !this.#calls.closed;
   }
 
+  /** @internal Like `lost`, but false if the renewals have only stopped, because the lease then lasts until its deadline. */
+  get mayHaveEnded(): boolean {
+    return this.#updateLoss() <= 0 || this.#ended || this.#closed;
+  }
+
   /** @internal Stops the renewals and signals the loss. */
   stop(why: string): void {
     if (!this.#loss.signal.aborted) {
@@ -166,6 +173,7 @@ export class Lease {
         const ended = await this.#client.renewLeases([this.id], { timeoutMs, signal: this.signal, headers: this.#headers });
         this.#lastError = undefined;
         if (ended.length > 0) {
+          this.#ended = true;
           this.stop("has expired or was revoked");
         } else if (!this.lost) {
           this.#sent = sent;

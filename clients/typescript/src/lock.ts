@@ -3,15 +3,18 @@
 
 import { keyText, ttlSeconds } from "./arguments.js";
 import { retryable, type CallOptions, type Calls } from "./calls.js";
+import type { TransactOptions } from "./client-options.js";
 import type { BaseClient } from "./client.js";
 import type { Entry } from "./entry.js";
-import { KvError, undefinedOn } from "./errors.js";
+import { KvError, lockLost, undefinedOn } from "./errors.js";
 import { jsonText } from "./json.js";
 import { RETRY_MS, TIMER_MAX_MS, type Lease } from "./lease.js";
 import { learnLockTtl } from "./lock-ttl.js";
 import { checkOptions, SCHEMAS } from "./options.js";
+import { Runs } from "./runs.js";
+import type { Transaction } from "./transact.js";
 import type { Condition } from "./txn.js";
-import type { StartWatch } from "./watch.js";
+import { Watch, type FilteredChange, type StartWatch } from "./watch.js";
 
 /** A holder watches its key only after this time, so that short critical sections open no stream. */
 const HOLDER_WATCH_DELAY_MS = 100;
@@ -42,12 +45,16 @@ export interface LockOptions extends CampaignOptions {
 /** A held lock. Call `release`, or declare it with `await using`. */
 export class Lock {
   readonly #client: BaseClient;
+  readonly #calls: Calls;
+  /** True once the application has released the lock, or `transact` has reported its loss. */
+  #isSettled = false;
   /** A transaction condition that holds only while this lock is held. */
   readonly guard: Condition;
 
   /** @internal */
   constructor(
     client: BaseClient,
+    calls: Calls,
     /** The lock's key. */
     readonly name: string,
     /** The fencing token, which is greater than that of every earlier holder. */
@@ -56,26 +63,58 @@ export class Lock {
     readonly lease: Lease,
   ) {
     this.#client = client;
+    this.#calls = calls;
     this.guard = { key: name, version: token };
+  }
+
+  /**
+   * Like the client's `transact`, but commits only while this lock is held, even if the function only reads. Otherwise it
+   * writes nothing, and throws `lock-lost`.
+   */
+  async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: TransactOptions = {}): Promise<T> {
+    checkOptions("Lock.transact", options, SCHEMAS.transact);
+    try {
+      return await new Runs(this.#client, this.#calls, options, this.guard).untilCommitted(run);
+    } catch (error) {
+      this.#isSettled ||= error instanceof KvError && error.kind === "lock-lost" && error.metadata["key"] === this.name;
+      throw error;
+    }
   }
 
   /** Releases the lock if it is still held. After an error, the lock expires with its lease. */
   async release(options: CallOptions = {}): Promise<void> {
     checkOptions("Lock.release", options, SCHEMAS.call);
-    if (!this.lease.open) {
-      return;
-    }
-    this.lease.stop("was closed, because its lock was released");
-    try {
-      await this.#client.delete(this.name, { ...options, ifVersion: this.token }).catch(undefinedOn("version-mismatch"));
-    } finally {
-      await discard(this.lease);
+    this.#isSettled = true;
+    await this.#delete(options);
+  }
+
+  /**
+   * For `await using`. Throws `lock-lost` if the lock did not last until now, because another holder may have run. It does
+   * not repeat that error from `transact`, which would then be wrapped in a SuppressedError.
+   */
+  async [Symbol.asyncDispose](): Promise<void> {
+    const wasSettled = this.#isSettled;
+    const { mayHaveEnded } = this.lease;
+    this.#isSettled = true;
+
+    const wasHeld = (await this.#delete({}).catch(() => undefined)) ?? !mayHaveEnded;
+    if (!wasHeld && !wasSettled) {
+      throw lockLost(this.name, "so another holder may have run during the block; use lock.transact for writes, or a longer ttl");
     }
   }
 
-  /** For `await using`. It ignores errors, because the lock expires anyway. */
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.release().catch(() => undefined);
+  /** Returns whether the key was still this holder's, or `undefined` if the lease or the client is already closed. */
+  async #delete(options: CallOptions): Promise<boolean | undefined> {
+    if (!this.lease.open) {
+      return undefined;
+    }
+
+    this.lease.stop("was closed, because its lock was released");
+    try {
+      return (await this.#client.delete(this.name, { ...options, ifVersion: this.token }).catch(undefinedOn("version-mismatch"))) !== undefined;
+    } finally {
+      await discard(this.lease);
+    }
   }
 }
 
@@ -85,17 +124,24 @@ export class Leadership extends Lock {
   resign(options: CallOptions = {}): Promise<void> {
     return this.release(options);
   }
+
+  /** For `await using`. It throws nothing, because a leader usually runs until its lease is lost. */
+  override async [Symbol.asyncDispose](): Promise<void> {
+    await this.release().catch(() => undefined);
+  }
 }
 
 /** A leader election on one key. */
 export class Election {
   readonly #client: BaseClient;
+  readonly #calls: Calls;
   /** The election's key. */
   readonly name: string;
 
   /** @internal */
-  constructor(client: BaseClient, name: string) {
+  constructor(client: BaseClient, calls: Calls, name: string) {
     this.#client = client;
+    this.#calls = calls;
     this.name = keyText(name);
   }
 
@@ -103,7 +149,7 @@ export class Election {
   async campaign(value: unknown, options: CampaignOptions = {}): Promise<Leadership> {
     checkOptions("Election.campaign", options, SCHEMAS.campaign);
     const { name, token, lease } = await this.#client.lock(this.name, { ...options, value });
-    return new Leadership(this.#client, name, token, lease);
+    return new Leadership(this.#client, this.#calls, name, token, lease);
   }
 
   /** Returns the leader's entry, whose version is its fencing token, or `undefined` if there is no leader. */
@@ -218,7 +264,7 @@ export class Acquisition {
       if (!this.calls.fewConnections) {
         void this.#watchRevocation(lease, token);
       }
-      return new Lock(this.client, this.#name, token, lease);
+      return new Lock(this.client, this.calls, this.#name, token, lease);
     } catch (error) {
       // The put may have been applied, or may still arrive. Ending the lease covers both cases.
       await discard(lease);
@@ -254,28 +300,49 @@ export class Acquisition {
   /** Tries to create the key whenever it is absent. Returns the fencing token. */
   async #compete(lease: Lease): Promise<bigint> {
     const { signal } = this.#stop;
-    for (;;) {
-      const token = await this.#put(lease, { signal }).catch(undefinedOn("version-mismatch"));
-      if (token !== undefined) {
-        return token;
+    const state = new LockState();
+    const lost = (error: unknown): undefined => {
+      if (!(error instanceof KvError) || error.kind !== "version-mismatch") {
+        throw error;
       }
-      for await (const holder of holders(this.watch, this.#name, signal, this.options.timeoutMs)) {
-        if (holder === undefined) {
-          break;
-        }
-        if (holder.lease === lease.id) {
-          return holder.version; // A delayed attempt of the put was applied.
-        }
-        if (holder.lease !== undefined && this.#abandoned.includes(holder.lease)) {
-          // An abandoned put was applied, and would block all waiters until its lease expires.
-          await this.client.revokeLease(holder.lease, { signal });
-        }
-        if (holder.lease === undefined && holder.ttl === undefined && !this.#warned) {
-          this.#warned = true;
-          console.warn(`kvstore: the key of lock ${JSON.stringify(this.#name)} has no lease, so it will not expire; delete it or use another name`);
-        }
-      }
+      state.knownVersion = BigInt(error.metadata["actual"] ?? 0);
+    };
+    const race = () => this.#put(lease, { signal }).catch(lost);
+
+    let token = await race();
+    if (token !== undefined) {
+      return token;
     }
+
+    // The watch stays open after a lost race, so that the waiter keeps its place in the node's queue.
+    const watch = new Watch(this.calls, { keys: [this.#name], state: true, progress: true, signal }, this.options.timeoutMs, true);
+    try {
+      while (token === undefined) {
+        if (state.apply(await watch.next())) {
+          token = await (state.holder === undefined ? race() : this.#inspect(state.holder, lease));
+        }
+      }
+      return token;
+    } finally {
+      await watch.close();
+    }
+  }
+
+  /** Returns the fencing token if the holder is this waiter, because a delayed attempt of its put was applied. */
+  async #inspect(holder: Entry, lease: Lease): Promise<bigint | undefined> {
+    if (holder.lease === lease.id) {
+      return holder.version;
+    }
+
+    if (holder.lease !== undefined && this.#abandoned.includes(holder.lease)) {
+      // An abandoned put was applied, and would block all waiters until its lease expires.
+      await this.client.revokeLease(holder.lease, { signal: this.#stop.signal });
+    }
+    if (holder.lease === undefined && holder.ttl === undefined && !this.#warned) {
+      this.#warned = true;
+      console.warn(`kvstore: the key of lock ${JSON.stringify(this.#name)} has no lease, so it will not expire; delete it or use another name`);
+    }
+    return undefined;
   }
 
   async #put(lease: Lease, options: CallOptions): Promise<bigint> {
@@ -284,22 +351,49 @@ export class Acquisition {
   }
 }
 
-/** Yields the successive entries of a lock's key, and `undefined` whenever the lock is free. */
-async function* holders(watch: StartWatch, name: string, signal?: AbortSignal, timeoutMs?: number): AsyncGenerator<Entry | undefined, void, undefined> {
-  let holder: Entry | undefined;
-  let reported: bigint | undefined;
-  let complete = false;
-  for await (const change of watch({ keys: [name], state: true, progress: true, signal }, timeoutMs)) {
-    if (change.kind === "progress") {
-      complete = true;
-    } else {
-      holder = change.kind === "put" ? change.entry : undefined;
-      complete &&= change.kind !== "reset";
+/** The state of a lock's key, according to a watch with `state` and `progress`. */
+class LockState {
+  /** `undefined` if the lock is free. */
+  holder: Entry | undefined;
+  /** The version of the holder that has won the waiter's last race. Earlier changes are stale. */
+  knownVersion = 0n;
+  #isComplete = false;
+  /** True if a state or a change has not been reported yet. */
+  #isNew = true;
+
+  /**
+   * Returns true if the state is complete, and has changed since this method last returned true. A release counts even
+   * if the lock seemed free, because a queued watch skips the changes in between.
+   */
+  apply(changes: readonly FilteredChange[]): boolean {
+    for (const change of changes) {
+      if (change.kind === "progress") {
+        this.#isComplete = true;
+        continue;
+      }
+
+      this.holder = change.kind === "put" ? change.entry : undefined;
+      this.#isNew = !("version" in change) || change.version >= this.knownVersion;
+      if (change.kind === "reset") {
+        this.#isComplete = false;
+        this.knownVersion = 0n;
+      }
     }
-    const version = holder?.version ?? 0n;
-    if (complete && version !== reported) {
-      reported = version;
-      yield holder;
+
+    const hasChanged = this.#isComplete && this.#isNew;
+    this.#isNew &&= !hasChanged;
+    return hasChanged;
+  }
+}
+
+/** Yields the successive entries of a lock's key, and `undefined` whenever the lock becomes free. */
+async function* holders(watch: StartWatch, name: string, signal?: AbortSignal): AsyncGenerator<Entry | undefined, void, undefined> {
+  const state = new LockState();
+  let reported: bigint | undefined;
+  for await (const change of watch({ keys: [name], state: true, progress: true, signal })) {
+    if (state.apply([change]) && (state.holder?.version ?? 0n) !== reported) {
+      reported = state.holder?.version ?? 0n;
+      yield state.holder;
     }
   }
 }

@@ -2,7 +2,8 @@
 // The entry point of Node.
 
 import { grpc, grpcWeb } from "./channels.js";
-import { BaseClient, type ClientOptions } from "./client.js";
+import type { ClientOptions } from "./client-options.js";
+import { BaseClient } from "./client.js";
 import { invalid } from "./errors.js";
 import { tokenOf } from "./login.js";
 import { checkClientOptions } from "./options.js";

@@ -18,12 +18,12 @@ import type {
   ReadOptions,
   ScanOptions,
   TouchOptions,
-} from "./client.js";
+} from "./client-options.js";
 import { invalid } from "./errors.js";
 import type { GetLeaseOptions, ListLeasesOptions } from "./lease.js";
 import type { CampaignOptions, LockOptions } from "./lock.js";
 import type { CreateIndexOptions, CreatePatternIndexOptions, DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
-import type { ExpiryOptions } from "./transact.js";
+import type { AddOptions, ExpiryOptions } from "./transact.js";
 import type { TxnOptions } from "./txn.js";
 import type { FilteredWatchOptions } from "./watch.js";
 
@@ -98,6 +98,7 @@ export const SCHEMAS = {
     keys: "list",
     prefixes: "list",
     ...BOUNDS,
+    resume: "other",
     token: "other",
     state: "flag",
     keysOnly: "flag",
@@ -114,6 +115,7 @@ export const SCHEMAS = {
     signal: "other",
   } satisfies Schema<CacheOptions>,
   bufferedPut: EXPIRY,
+  bufferedAdd: { pointer: "other", ttl: "other" } satisfies Schema<AddOptions>,
   none: {},
   condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
   fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
@@ -181,8 +183,8 @@ export function checkOptions(where: string, options: unknown, schema: Readonly<R
     const value = values[name];
     const type = Object.hasOwn(schema, name) ? schema[name] : undefined;
     if (type === undefined) {
-      // An unset option of another method is safe to ignore, but an undefined `ifUnchanged` is a condition.
-      if (value !== undefined || name === "ifUnchanged" || !ALL_OPTIONS.has(name)) {
+      // An unset option of another method is safe to ignore, unless it stands for a missing entry.
+      if (value !== undefined || Object.hasOwn(CONDITION, name) || !ALL_OPTIONS.has(name)) {
         throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, schema)}`);
       }
     } else if (type !== "other" && value !== undefined && value !== null && !EXPECTED_VALUES[type].test(value)) {

@@ -11,15 +11,15 @@ import {
 } from "../gen/kvstore/v1/kv_pb.js";
 import { only, pointerText, text, uint, valueText, type Members } from "./arguments.js";
 import type { CallOptions } from "./calls.js";
-import type { RangeOptions } from "./client.js";
-import { fieldTestMessage, isMembershipOp, type FieldTest, type MembershipOp } from "./documents.js";
+import type { RangeOptions } from "./client-options.js";
+import { fieldTestMessage, isMembershipOp, type MembershipOp } from "./documents.js";
 import type { Entry } from "./entry.js";
 import { invalid, KvError } from "./errors.js";
-import { jsonText } from "./json.js";
+import { operandText } from "./json.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 
 /**
- * A test for membership in an array, for queries only. With `contains`, the part is an array with an element that equals
+ * A test for membership in an array, for ranges, scans, counts and queries. With `contains`, the part is an array with an element that equals
  * the operand. With `oneOf`, the part equals an element of the operand. With `containsAny`,
  * the part is an array that shares an element with the operand. `text` is an already encoded operand.
  */
@@ -30,9 +30,7 @@ export type MembershipTest = { readonly pointer: string } & (
 );
 
 /** The options of `query` and `explain`. */
-export interface DocumentQueryOptions extends Omit<RangeOptions, "filter"> {
-  /** Selects only the documents that pass all of these tests. */
-  filter?: readonly (FieldTest | MembershipTest)[] | undefined;
+export interface DocumentQueryOptions extends RangeOptions {
   /**
    * Orders by the part at this JSON Pointer, and then by key. Without a suitable index, the error has the code
    * FAILED_PRECONDITION, and its `metadata` has the `command` that creates the index, or the name of the `index` that is
@@ -47,8 +45,8 @@ export interface DocumentQueryOptions extends Omit<RangeOptions, "filter"> {
   /** The JSON Pointers whose strings the tests and the ordering compare case-folded. */
   ignoreCase?: readonly string[] | undefined;
   /**
-   * The JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An operand is such a string or
-   * a `Date`.
+   * The JSON Pointers whose RFC 3339 strings the ordering, the totals and the index treat as instants. An operand is such a
+   * string or a `Date`.
    */
   asTime?: readonly string[] | undefined;
   /** Uses this index instead of the planner's choice, and fails if it cannot serve the query. */
@@ -176,7 +174,7 @@ function membershipMessage(test: Members, op: MembershipOp, where: string): Memb
     throw invalid("INVALID_REQUEST", `${where}: the value of ${op} must be an array`);
   }
 
-  const value = operand === "text" ? valueText(test["text"]) : jsonText(test["value"]);
+  const value = operand === "text" ? valueText(test["text"]) : operandText(test["value"]);
   return create(MembershipTestSchema, { pointer: pointerText(test["pointer"]), test: { case: op, value } });
 }
 

@@ -1,193 +1,254 @@
-// Validates JSON values with any library that implements Standard Schema, such as Zod, Valibot or ArkType.
+// The reads, writes and updates of one schema, with the checks that keep the stored document and the read in agreement.
 
-import { changedNumber, difference, droppedMember, withDefaults } from "./differences.js";
-import { Entry } from "./entry.js";
+import { canonicalText, copyOf, isEqual, partAt, type Path, pointerTo } from "./data.js";
+import { difference, Differences, leaves, type Slot } from "./differences.js";
+import type { Entry } from "./entry.js";
 import { KvError } from "./errors.js";
-import { jsonText } from "./json.js";
-import { type LongNumber, parseNumbers } from "./numbers.js";
-
-/** The part of Standard Schema version 1 that the client uses. Writes take `Input`, and reads return `Output`. */
-export interface StandardSchema<Input = unknown, Output = Input> {
-  readonly "~standard": {
-    readonly version: 1;
-    readonly validate: (value: unknown) => Validation<Output> | Promise<Validation<Output>>;
-    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
-  };
-}
-
-type Validation<T> = { readonly value: T; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
-
-interface Issue {
-  readonly message: string;
-  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
-}
+import { Conversion } from "./json.js";
+import { COMPLETE, type LastRead, lastRead, type Reader, rememberRead } from "./last-read.js";
+import { merge, MergeConflict } from "./merge.js";
+import { ExactNumber, parseNumbers } from "./numbers.js";
+import { addDefaults, generatedDefault, ignoredMembers, ignoresProjection, tryData } from "./probes.js";
+import { Mismatch, type Parsed, run, type StandardSchema, type Steps, Validator } from "./validator.js";
 
 /** An entry with its validated value. */
 export interface TypedEntry<T> extends Entry {
   readonly value: T;
 }
 
-type Direction = "read" | "write";
+/** Parsed data, with the differences between the data and the output. */
+interface Examined<T = unknown> extends Parsed<T> {
+  readonly differences: Differences;
+}
 
-/** Runs validations, and yields those that are asynchronous. `run` then returns a promise only if necessary. */
-type Steps<T> = Generator<Promise<unknown>, T, unknown>;
+/** The maximum number of added members that a codec tests for a dependence on the clock. */
+const CLOCK_TESTS_MAX = 256;
+/** Bounds the wait for the next millisecond, because an application's tests may have stopped the clock. */
+const CLOCK_POLLS_MAX = 100_000;
+
+const UPDATE_REMEDY = "use a patch, or replace the document deliberately with ifVersion, putText, or in transact a delete before the put";
 
 /** Converts the values of one schema to and from JSON text. */
-export class Codec<T> {
-  readonly #schema: StandardSchema<unknown, T>;
+export class Codec<T> implements Reader {
+  readonly #validator: Validator<T>;
   readonly #isStrict: boolean;
+  /** The depths and names of the added members that are known not to be defaults from the clock. */
+  readonly #timeless = new Set<string>();
+  readonly #lossyRead: LastRead = Object.freeze({ reader: this });
 
   constructor(schema: StandardSchema<unknown, T>, isStrict: boolean) {
-    this.#schema = schema;
+    this.#validator = new Validator(schema);
     this.#isStrict = isStrict;
   }
 
-  async decode(entry: Entry): Promise<TypedEntry<T>> {
-    if (entry.text === undefined) {
-      const message = entry.raw === undefined ? "it was read with keysOnly" : "it is raw bytes, not JSON";
-      throw mismatch("read", entry.key, { message });
+  /** Adds the validated value to an entry, synchronously unless the schema is asynchronous. */
+  decode(entry: Entry): TypedEntry<T> | Promise<TypedEntry<T>> {
+    return run(this.#read(entry));
+  }
+
+  /** Returns the JSON text of a valid value, synchronously unless the schema is asynchronous. An update passes the entry that it replaces. */
+  encode(key: string, value: unknown, previous?: Entry): string | Promise<string> {
+    return run(this.#write(key, value, previous, false));
+  }
+
+  encodeUntyped(key: string, value: unknown, previous: Entry): string | Promise<string> {
+    return run(this.#write(key, value, previous, true));
+  }
+
+  *#read(entry: Entry): Steps<TypedEntry<T>> {
+    const { key, text } = entry;
+    if (text === undefined) {
+      throw readError(key, new Mismatch(entry.raw === undefined ? "it was read with keysOnly" : "it is raw bytes, not JSON"));
     }
 
-    // The wrapper keeps a value with a `then` member from being awaited.
-    const { value } = await run(this.#read(entry.key, entry.text));
-    // Copy the entry, because a transaction returns the same entry to every read of the key.
-    return Object.assign(Object.create(Entry.prototype), entry, { value });
+    const data = parseNumbers(text);
+    if ((text.startsWith('{"/') || text.startsWith('{""')) && (yield* ignoresProjection(this.#validator, data))) {
+      throw readError(key, new Mismatch('it is a projection from `fields`, whose members have names such as "/name"'));
+    }
+
+    const parsed = yield* this.#validator.parse(data, this.#isStrict);
+    if (parsed instanceof Mismatch) {
+      throw readError(key, parsed);
+    }
+
+    const differences = new Differences(data, parsed.output);
+    const ignored = this.#isStrict && differences.isLossy && (yield* this.#ignored({ ...parsed, differences }))[0];
+    if (ignored) {
+      throw readError(key, new Mismatch("the schema would drop this member", ignored.path));
+    }
+
+    const generated = (differences.additions.length > 0 || differences.reshapes) && (yield* this.#generatedDefault(parsed, differences));
+    if (generated) {
+      const remedy = "store the default by putting the untyped entry's json() through this view";
+      throw readError(key, new Mismatch("the member is missing, and its default differs on each read", generated), remedy);
+    }
+
+    rememberRead(entry, differences.isLossy ? this.#lossyRead : COMPLETE);
+    (entry as Entry & { value: T }).value = parsed.output;
+    return entry as TypedEntry<T>;
   }
 
   /**
-   * Returns the JSON text of a valid value, synchronously unless the schema is asynchronous. It validates the text as a
-   * read would, because a value such as a Date can pass a schema that its JSON fails.
+   * Validates the value's JSON form as a read would, because a value such as a Date can pass a schema that its JSON fails.
+   * An untyped write needs the schema only for the merge.
    */
-  encode(key: string, value: unknown): string | Promise<string> {
-    return run(this.#write(key, value));
+  *#write(key: string, value: unknown, previous: Entry | undefined, isUntyped: boolean): Steps<string> {
+    const conversion = new Conversion();
+    const data = conversion.run(value, `key ${JSON.stringify(key)}: value`);
+    const next = yield* this.#examine(data);
+    if (next instanceof Mismatch) {
+      throw isUntyped ? updateError(key, next.path, `the value does not match the schema of the read: ${next.message}`) : writeError(key, next);
+    }
+
+    // The application may have validated an untyped entry itself, so such an entry counts as read through this schema.
+    const reader = (lastRead(previous) ?? this.#lossyRead).reader as Codec<unknown> | undefined;
+    const examined = reader && previous?.text !== undefined ? yield* reader.#examine(parseNumbers(previous.text)) : undefined;
+    // A stored value that does not fit the schema cannot have been read through it, so the write replaces it.
+    const stored = examined instanceof Mismatch || !examined?.differences.isLossy ? undefined : examined;
+
+    if (!isUntyped) {
+      const lost = (yield* this.#droppedMember(next, stored)) ?? (conversion.usedToJson ? yield* this.#lostObject(value, next) : undefined);
+      if (lost) {
+        throw writeError(key, lost);
+      }
+    }
+    yield* this.#complete(key, next);
+    return JSON.stringify(reader && stored ? yield* this.#merge(key, reader, stored, next) : data);
   }
 
-  *#read(key: string, text: string): Steps<{ value: T }> {
-    if (yield* this.#ignoresProjection(text)) {
-      const message = 'it is a projection from `fields`, whose members have names such as "/name"';
-      throw mismatch("read", key, { message });
-    }
-
-    const { value } = yield* this.#parse("read", key, text);
-    const varying = this.#isStrict && difference(value, (yield* this.#parse("read", key, text)).value);
-    if (varying) {
-      throw mismatch("read", key, { message: "the member is missing, and its default differs on each read", path: varying });
-    }
-    return { value };
+  *#examine(data: unknown): Steps<Examined<T> | Mismatch> {
+    const parsed = yield* this.#validator.parse(data);
+    return parsed instanceof Mismatch ? parsed : { ...parsed, differences: new Differences(data, parsed.output) };
   }
 
-  *#write(key: string, value: unknown): Steps<string> {
-    const name = `key ${JSON.stringify(key)}: value`;
-    const given = jsonText(value, name, { allowsBigints: true });
-    const { value: output } = yield* this.#parse("write", key, given);
-    if (!this.#isStrict) {
-      return given;
-    }
+  /** Returns the members that the schema ignores, except those that are null. */
+  *#ignored(examined: Examined): Steps<Slot[]> {
+    const { drops, reshapes } = examined.differences;
+    const ignored = drops || reshapes ? yield* ignoredMembers(this.#validator, examined) : [];
+    return ignored.filter(({ parent, name }) => parent[name] !== null);
+  }
 
-    const text = jsonText(withDefaults(parseNumbers(given, exactValue), output), name, { allowsBigints: true });
-    const { value: stored } = yield* this.#parse("write", key, text);
+  /** Finds a member that a read would not return. An update may repeat such members of the stored document. */
+  *#droppedMember(next: Examined, stored: Examined | undefined): Steps<Mismatch | undefined> {
+    const textOf = ({ parent, name }: Slot): string => canonicalText([name, parent[name]]);
+    const ignored = yield* this.#ignored(next);
+    const repeated = new Set(stored && ignored.length > 0 ? (yield* this.#ignored(stored)).map(textOf) : []);
+
+    const dropped = ignored.find((slot) => !repeated.has(textOf(slot)));
+    return dropped && new Mismatch("the schema would drop this member, so remove the member or add it to the schema", dropped.path);
+  }
+
+  /** Finds an object that the schema passes through, but that would read back as a primitive, such as a Date in `z.unknown()`. */
+  *#lostObject(value: unknown, { data, output }: Parsed): Steps<Mismatch | undefined> {
     // A schema may reject the value itself but accept its JSON form, as a string schema does with a Date.
-    const direct = yield* this.#validate(withDefaults(value, output));
-    const changed = difference(output, stored) ?? (direct.issues ? undefined : difference(direct.value, stored));
-    if (changed) {
-      throw mismatch("write", key, { message: "it would read back changed", path: changed });
+    const direct = yield* this.#validator.validate(value);
+    for (const [part, path] of direct.issues ? [] : leaves(direct.value)) {
+      const isObject = typeof part === "object" && part !== null && !(part instanceof ExactNumber);
+      if (isObject && typeof partAt(output, path) === "string" && partAt(data, path) !== undefined) {
+        return new Mismatch("the object would read back as a string, so convert it in the schema, as z.coerce.date() does", path);
+      }
     }
-    return text;
+    return undefined;
   }
 
-  /** Validates JSON text. A long integer is a bigint, unless the schema accepts a double that is written the same. */
-  *#parse(direction: Direction, key: string, text: string): Steps<{ value: T }> {
-    const numbers: LongNumber[] = [];
-    const stored = parseNumbers(text, (number) => numbers[numbers.push(number) - 1]);
-    const isPlain = numbers.length === 0 && !this.#isStrict;
+  /** Adds the defaults to the data of a write, and rejects data that a read would reject for a generated default. */
+  *#complete(key: string, next: Examined): Steps<void> {
+    const { additions, reshapes } = next.differences;
+    const isComplete = additions.length === 0 || (yield* addDefaults(this.#validator, next, additions));
 
-    // The schema gets its own copy, because it may change its input.
-    let result = yield* this.#validate(isPlain ? stored : parseNumbers(text, (it) => (it.survives ? Number(it.text) : exactValue(it))));
-    if (numbers.some((it) => it.survives) && (result.issues || changedNumber(stored, result.value, this.#isStrict))) {
-      result = yield* this.#validate(parseNumbers(text, exactValue));
+    const generated = (!isComplete || reshapes) && (yield* this.#generatedDefault(next, next.differences));
+    if (generated) {
+      throw writeError(key, new Mismatch("its generated default cannot be stored, so set the member", generated));
     }
-    if (result.issues) {
-      const issue = result.issues[0] ?? { message: "it is invalid" };
-      const hint = /bigint/i.test(issue.message) ? " (integers beyond 2^53 are read as bigint, and others as number)" : "";
-      throw mismatch(direction, key, { message: issue.message + hint, path: issue.path }, result.cause ?? result.issues);
-    }
-
-    const rounded = numbers.length > 0 && changedNumber(stored, result.value, this.#isStrict);
-    if (rounded) {
-      throw mismatch(direction, key, { message: "the number has more digits than a double can hold", path: rounded });
-    }
-    const dropped = this.#isStrict && droppedMember(stored, result.value);
-    if (dropped) {
-      throw mismatch(direction, key, { message: "the schema would drop this member", path: dropped });
-    }
-    return result;
   }
 
-  /** True if `text` is a projection, but the schema looks only for ordinary members, and would return its defaults. */
-  *#ignoresProjection(text: string): Steps<boolean> {
-    const projection = /^\{"["/]/.test(text) && (JSON.parse(text) as object);
-    if (!projection || !Object.keys(projection).every(isPointer)) {
-      return false;
+  *#generatedDefault(parsed: Parsed, { additions }: Differences): Steps<Path | undefined> {
+    // Two validations within a millisecond would miss a default from the clock. Each member costs this wait only once.
+    const untested = additions.map(({ name, path }) => `${path.length}/${name}`).filter((label) => !this.#timeless.has(label));
+    const testsClock = untested.length > 0 && this.#timeless.size < CLOCK_TESTS_MAX;
+    if (testsClock) {
+      awaitClockTick();
     }
 
-    // Standard Schema does not list a schema's members, so record which ones it reads.
-    const names: string[] = [];
-    const record = (name: string | symbol): void => void (typeof name === "string" && !(name in {}) && name !== "then" && names.push(name));
-    yield* this.#validate(
-      new Proxy(projection, {
-        get(target, name) {
-          record(name);
-          return Reflect.get(target, name);
-        },
-        has(target, name) {
-          record(name);
-          return Reflect.has(target, name);
-        },
-      }),
-    );
-    return names.length > 0 && !names.some(isPointer);
+    const generated = yield* generatedDefault(this.#validator, parsed);
+    if (testsClock && !generated) {
+      untested.slice(0, CLOCK_TESTS_MAX).forEach((label) => this.#timeless.add(label));
+    }
+    return generated;
   }
 
-  *#validate(input: unknown): Steps<Validation<T> & { cause?: unknown }> {
+  /**
+   * Standard Schema cannot encode an output, so the base of the merge has two candidates. Usually the application has
+   * changed the output of its read. If the schema transforms members, the application has built a new input instead.
+   */
+  *#merge(key: string, reader: Codec<unknown>, stored: Examined, next: Examined): Steps<unknown> {
+    const isOutput = !next.differences.drops && !next.differences.reshapes && !stored.differences.reshapes;
+    const output = isOutput ? tryData(stored.output) : undefined;
+    let merged = output === undefined ? undefined : yield* this.#mergeWith(stored, output, next);
+    if (merged === undefined || merged instanceof Mismatch) {
+      merged = yield* this.#mergeWith(stored, yield* reader.#knownInput(stored), next);
+    }
+
+    if (merged instanceof Mismatch) {
+      throw updateError(key, merged.path, merged.message);
+    }
+    return merged.data;
+  }
+
+  *#mergeWith(stored: Parsed, base: unknown, next: Parsed): Steps<{ data: unknown } | Mismatch> {
+    let data: unknown;
     try {
-      const result = this.#schema["~standard"].validate(input);
-      return "then" in result ? ((yield result) as Validation<T>) : result;
-    } catch (cause) {
-      // A transformation, such as BigInt, may throw instead of reporting an issue.
-      return { issues: [{ message: String(cause) }], cause };
+      data = merge(stored.data, base, next.data);
+    } catch (thrown) {
+      if (thrown instanceof MergeConflict) {
+        return new Mismatch("this array element has an unknown member or a rounded number, and was changed or replaced", thrown.path);
+      }
+      throw thrown;
     }
+
+    const merged = isEqual(data, next.data) ? next : yield* this.#validator.parse(data);
+    const changed = merged instanceof Mismatch ? merged.path : difference(next.output, merged.output);
+    return changed ? new Mismatch("with the stored members that the read did not return, the value would read back changed", changed) : { data };
+  }
+
+  /** Returns the stored data as the schema has received it, with its defaults and without the members that it ignores. */
+  *#knownInput(stored: Examined): Steps<unknown> {
+    const known = { ...stored, data: tryData(copyOf(stored.data, stored.form)) };
+    const ignored = yield* ignoredMembers(this.#validator, known);
+    yield* addDefaults(this.#validator, known, new Differences(known.data, known.output).additions);
+
+    for (const { parent, name } of ignored) {
+      delete parent[name];
+    }
+    return known.data;
   }
 }
 
-function run<T>(steps: Steps<T>, step = steps.next()): T | Promise<T> {
-  if (step.done) {
-    return step.value;
+function awaitClockTick(): void {
+  const start = Date.now();
+  let polls = 0;
+  while (Date.now() === start && polls < CLOCK_POLLS_MAX) {
+    polls++;
   }
-  return step.value.then(
-    (result) => run(steps, steps.next(result)),
-    (cause) => run(steps, steps.throw(cause)),
-  );
 }
 
-function exactValue({ isInteger, text }: LongNumber): bigint | number {
-  return isInteger ? BigInt(text) : Number(text);
+function describe(key: string, { message, path }: Mismatch): string {
+  return `the value of key ${JSON.stringify(key)} does not match the schema${path.length > 0 ? ` at ${pointerTo(path)}` : ""}: ${message}`;
 }
 
-function isPointer(name: string): boolean {
-  return name === "" || name.startsWith("/");
+function readError(key: string, mismatch: Mismatch, remedy = "correct the stored value or the schema, or read the key without a schema"): KvError {
+  const metadata = { key, pointer: pointerTo(mismatch.path) };
+  return new KvError("other", "FAILED_PRECONDITION", "TYPE_MISMATCH", `${describe(key, mismatch)}; ${remedy}`, metadata, { cause: mismatch.cause });
 }
 
-function mismatch(direction: Direction, key: string, issue: Issue, cause?: unknown): KvError {
-  const names = Array.from(issue.path ?? [], (step) => String(typeof step === "object" ? step.key : step));
-  const pointer = names.map((name) => `/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
-  const problem = `the value of key ${JSON.stringify(key)} does not match the schema${pointer && ` at ${pointer}`}: ${issue.message}`;
-  const metadata = { key, pointer };
+function writeError(key: string, mismatch: Mismatch): KvError {
+  const message = describe(key, mismatch) + (mismatch.cause === undefined ? "" : "; correct the value, which is validated in its JSON form");
+  const metadata = { key, pointer: pointerTo(mismatch.path) };
+  return new KvError("invalid-argument", "INVALID_ARGUMENT", "TYPE_MISMATCH", message, metadata, { cause: mismatch.cause });
+}
 
-  if (direction === "write") {
-    const message = `${problem}; correct the value, which is validated in its JSON form`;
-    return new KvError("invalid-argument", "INVALID_ARGUMENT", "TYPE_MISMATCH", message, metadata, { cause });
-  }
-
-  const message = `${problem}; correct the stored value or the schema, or read the key without a schema`;
-  return new KvError("other", "FAILED_PRECONDITION", "TYPE_MISMATCH", message, metadata, { cause });
+function updateError(key: string, path: Path, problem: string): KvError {
+  const pointer = pointerTo(path);
+  const message = `cannot update key ${JSON.stringify(key)}${pointer && ` at ${pointer}`} without losing data: ${problem}; ${UPDATE_REMEDY}`;
+  return new KvError("invalid-argument", "INVALID_ARGUMENT", "INVALID_VALUE", message, { key, pointer });
 }

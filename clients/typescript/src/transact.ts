@@ -5,20 +5,15 @@
 
 import { create } from "@bufbuild/protobuf";
 
-import { ItemSchema, type Operation as OperationMessage, type PutOperation, type TxnRequest } from "../gen/kvstore/v1/kv_pb.js";
+import { ItemSchema, type AddOperation, type Operation as OperationMessage, type PutOperation, type TxnRequest } from "../gen/kvstore/v1/kv_pb.js";
 import { lifetime } from "./arguments.js";
-import type { CallOptions, Calls } from "./calls.js";
 import { Entry } from "./entry.js";
 import { invalid, KvError } from "./errors.js";
+import { jsonText } from "./json.js";
+import { lastRead } from "./last-read.js";
 import { observed } from "./observed.js";
 import { checkOptions, rejectOptions, SCHEMAS, typeName } from "./options.js";
-import { operationMessage, txnRequest, type Operation } from "./txn.js";
-
-/**
- * Bounds for the random backoff between runs of the function. The bound doubles from the first value up to the second.
- */
-const WAIT_FIRST_MS = 5;
-const WAIT_MAX_MS = 500;
+import { operationMessage, summand, txnRequest, type Condition, type Operation } from "./txn.js";
 
 /**
  * The number of microtasks between the function's return and the commit. An abandoned task whose read has already
@@ -46,11 +41,23 @@ export interface ExpiryOptions {
   lease?: bigint | undefined;
 }
 
+export interface AddOptions {
+  /** Adds to the integer at this JSON Pointer, instead of the whole value. */
+  pointer?: string | undefined;
+  /** Seconds until the key expires, rounded up. It applies only if the add creates the key. */
+  ttl?: number | undefined;
+}
+
 /** An optimistic read-write transaction. `transact` creates one for each run of its function. */
 export class Transaction {
   readonly #read: (key: string) => Promise<Entry | undefined>;
   readonly #found = new Map<string, Entry | undefined>();
+  /** The last put or delete of each key. */
   readonly #writes = new Map<string, OperationMessage>();
+  /** The adds of each key, by pointer. No key has both adds and a write. */
+  readonly #adds = new Map<string, Map<string | undefined, OperationMessage>>();
+  /** The last entry that a get has returned for each key, into which a put merges its value. */
+  readonly #previous = new Map<string, Entry | undefined>();
   /** The first error that prevents the commit. The function may have caught that of a read and treated the key as missing. */
   #failure: { readonly error: unknown } | undefined;
   readonly #pending = new Set<PendingCall>();
@@ -97,9 +104,16 @@ export class Transaction {
     rejectOptions("Transaction.get", extra);
     this.#checkOpen(key);
 
+    if (this.#adds.has(key)) {
+      const error = invalid("INVALID_REQUEST", `cannot get ${JSON.stringify(key)} after an add, because only the server knows the sum; get the key first`);
+      this.#failure ??= { error };
+      throw error;
+    }
+
     const written = this.#writes.get(key)?.kind;
     if (written !== undefined) {
-      return written.case === "put" ? entryOf(written.value) : undefined;
+      this.#previous.set(key, written.case === "put" ? entryOf(written.value) : undefined);
+      return this.#previous.get(key);
     }
     if (!this.#found.has(key)) {
       const found = await this.#read(key).catch((error: unknown) => {
@@ -109,33 +123,61 @@ export class Transaction {
       // Two reads of one key may run concurrently. The function sees the first result, whose version is validated.
       if (!this.#found.has(key)) {
         this.#found.set(key, found);
+        this.#previous.set(key, found);
       }
     }
     return this.#found.get(key);
   }
 
-  /** Stores `value` as JSON on commit. */
+  /** Stores `value` as JSON on commit. If a schema has read the key, the members that the schema does not know are kept. */
   put(key: string, value: unknown, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.put", options, SCHEMAS.bufferedPut);
-    this.#write(key, { put: key, value, ...this.#lifetime(key, options) });
+    const encode = (previous: Entry | undefined) => (previous && lastRead(previous)?.reader?.encodeUntyped(key, value, previous)) ?? jsonText(value);
+    void this.update(key, encode, options);
+  }
+
+  /** @internal Buffers the text that `encode` returns for the entry that was read. Returns a promise only if `encode` does. */
+  update(key: string, encode: (previous: Entry | undefined) => string | Promise<string>, options: ExpiryOptions): Promise<void> | undefined {
+    this.#checkOpen(key);
+    const text = encode(this.#previous.get(key));
+    const write = (encoded: string): undefined => void this.#write(key, { put: key, text: encoded, ...this.#lifetime(key, options) });
+    return typeof text === "string" ? write(text) : this.track("put", key, text.then(write));
   }
 
   /** Stores already encoded JSON text, byte for byte, on commit. */
   putText(key: string, text: string, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.putText", options, SCHEMAS.bufferedPut);
-    this.#write(key, { put: key, text, ...this.#lifetime(key, options) });
+    this.#replace(key, { put: key, text, ...this.#lifetime(key, options) });
   }
 
   /** Stores arbitrary bytes on commit. */
   putRaw(key: string, raw: Uint8Array, options: ExpiryOptions = {}): void {
     checkOptions("Transaction.putRaw", options, SCHEMAS.bufferedPut);
-    this.#write(key, { put: key, raw, ...this.#lifetime(key, options) });
+    this.#replace(key, { put: key, raw, ...this.#lifetime(key, options) });
+  }
+
+  /**
+   * Adds `by` to a 64-bit integer on commit, where a missing key or member counts as 0. It reads nothing, so adds to a busy
+   * key do not conflict. The transaction cannot get the key afterwards, and a later put or delete replaces the adds.
+   */
+  add(key: string, by: number | bigint = 1, options: AddOptions = {}): void {
+    checkOptions("Transaction.add", options, SCHEMAS.bufferedAdd);
+    this.#checkOpen(key);
+    if (this.#writes.has(key)) {
+      throw invalid("INVALID_REQUEST", `cannot add to ${JSON.stringify(key)} after a put or delete in the same transaction; put the sum instead`);
+    }
+
+    const { pointer, ttl } = options;
+    const adds = this.#adds.get(key) ?? new Map<string | undefined, OperationMessage>();
+    const earlier = adds.get(pointer)?.kind.value as AddOperation | undefined;
+    adds.set(pointer, operationMessage({ add: key, by: summand(by) + (earlier?.by ?? 0n), pointer, ttl: earlier?.ttl ?? ttl }, "Transaction"));
+    this.#adds.set(key, adds);
   }
 
   /** Deletes one key on commit. */
   delete(key: string): void {
     rejectOptions("Transaction.delete", arguments[1]);
-    this.#write(key, { delete: key });
+    this.#replace(key, { delete: key });
   }
 
   /** Only the last write of a key is sent, so `keepTtl` must carry the lifetime that an earlier write set. */
@@ -154,6 +196,13 @@ export class Transaction {
   #write(key: string, operation: Operation): void {
     this.#checkOpen(key);
     this.#writes.set(key, operationMessage(operation, "Transaction"));
+    this.#adds.delete(key);
+  }
+
+  /** Buffers a write that deliberately discards the document, so that a later put merges nothing. */
+  #replace(key: string, operation: Operation): void {
+    this.#write(key, operation);
+    this.#previous.delete(key);
   }
 
   #checkOpen(key: string): void {
@@ -171,9 +220,9 @@ export class Transaction {
   }
 
   /** @internal Returns the commit request, or throws if the function has returned before its work was done. */
-  async returned(result: unknown): Promise<TxnRequest | undefined> {
+  async returned(result: unknown, guard: Condition | undefined): Promise<TxnRequest | undefined> {
     this.close();
-    if (typeName(result).endsWith("Generator") && this.#found.size + this.#writes.size === 0) {
+    if (typeName(result).endsWith("Generator") && this.#found.size + this.#writes.size + this.#adds.size === 0) {
       throw invalid("INVALID_REQUEST", "the transaction function is a generator, whose body did not run; use an async function");
     }
 
@@ -187,7 +236,7 @@ export class Transaction {
       const problem = `the transaction function returned while its ${call.method} of ${JSON.stringify(call.key)} was pending`;
       throw invalid("TRANSACTION_PENDING", `${problem}, so nothing was written; ${AWAIT_REMEDY}`);
     }
-    return this.ended(true);
+    return this.ended(true, guard);
   }
 
   /** @internal Whether an error prevents the commit. */
@@ -197,60 +246,23 @@ export class Transaction {
 
   /**
    * Returns the Txn request that validates the run's reads and, if the function succeeded (`well`), commits its writes.
-   * Returns `undefined` if there is nothing to validate or write.
+   * Returns `undefined` if there is nothing to validate or write. A lock's `guard` is the last condition.
    *
    * @internal
    */
-  ended(well: boolean): TxnRequest | undefined {
+  ended(well: boolean, guard: Condition | undefined): TxnRequest | undefined {
     if (this.#failure !== undefined) {
       throw this.#failure.error;
     }
     const when = Array.from(this.#found, ([key, found]) => ({ key, version: found?.version ?? 0n }));
-    const request = txnRequest({ when });
-    request.operations = well ? [...this.#writes.values()] : [];
+    const request = txnRequest({ when: guard === undefined ? when : [...when, guard] });
+    request.operations = well ? [...this.#writes.values(), ...this.#adds.values().flatMap((adds) => adds.values())] : [];
     // A single read is consistent without validation.
-    return request.operations.length > 0 || when.length > 1 ? request : undefined;
+    return request.operations.length > 0 || when.length > 1 || (well && guard !== undefined) ? request : undefined;
   }
 }
 
 /** Returns the entry that a read sees for a buffered put. It has no version yet. */
 function entryOf({ key, content, ttl, lease }: PutOperation): Entry {
   return new Entry(create(ItemSchema, { key, content, ...(ttl !== undefined && { ttl }), ...(lease !== undefined && { lease }) }));
-}
-
-/** The runs of one function under one deadline. */
-export class Runs {
-  readonly #calls: Calls;
-  readonly #signal: AbortSignal | undefined;
-  readonly #headers: CallOptions["headers"];
-  readonly #deadline: number;
-  #windowMs = WAIT_FIRST_MS;
-
-  constructor(calls: Calls, options: CallOptions) {
-    this.#calls = calls;
-    this.#signal = options.signal;
-    this.#headers = options.headers;
-    this.#deadline = calls.deadline(options);
-  }
-
-  /** Returns the options for the next call, with the remaining time as its timeout. */
-  left(): CallOptions {
-    const timeoutMs = this.#deadline - this.#calls.clock.now();
-    if (timeoutMs <= 0) {
-      throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", "the transaction timed out; nothing was written");
-    }
-    return { timeoutMs, signal: this.#signal, headers: this.#headers };
-  }
-
-  /** Waits before the next run, or throws if the deadline comes first. */
-  async wait(): Promise<void> {
-    const { clock } = this.#calls;
-    const waitMs = clock.random() * this.#windowMs;
-    this.#windowMs = Math.min(2 * this.#windowMs, WAIT_MAX_MS);
-    if (clock.now() + waitMs >= this.#deadline) {
-      const message = "the transaction kept conflicting with other writers until its deadline; nothing was written";
-      throw new KvError("version-mismatch", "ABORTED", "VERSION_MISMATCH", message);
-    }
-    await this.#calls.sleep(waitMs, this.#signal);
-  }
 }

@@ -9,15 +9,16 @@ import {
   type Operation as OperationMessage,
   type OperationResult as OperationResultMessage,
   type TxnRequest,
-  type TxnResponse,
 } from "../gen/kvstore/v1/kv_pb.js";
-import { entryVersion, expiry, idOf, keyText, leaseId, lifetime, only, pointerOf, rawBytes, touchTtl, valueText, version, type Members } from "./arguments.js";
-import type { CommentOptions, WriteOptions } from "./client.js";
+import { entryVersion, expectedVersion, expiry, idOf, keyText, leaseId, lifetime, only, pointerOf, rawBytes, touchTtl, valueText, type Members } from "./arguments.js";
+import type { CallOptions, Calls } from "./calls.js";
+import type { CommentOptions, WriteOptions } from "./client-options.js";
 import { fieldTestMessage, type FieldTest, type JsonPatchOperation } from "./documents.js";
 import { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
 import { jsonText } from "./json.js";
 import { checkOptions, SCHEMAS } from "./options.js";
+import { writeRoute } from "./requests.js";
 import type { ExpiryOptions } from "./transact.js";
 
 /** A value in one of three forms: a JSON-serializable value, already encoded JSON text, or bytes. */
@@ -55,7 +56,7 @@ type PatchContent<T> = ({ readonly value: T } | { readonly text: string }) & { r
 export interface TxnOptions extends WriteOptions, CommentOptions {
   /** The conditions. If absent, `do` always runs. */
   when?: Iterable<Condition> | undefined;
-  /** Runs if all conditions hold. Each list may write a key at most once. */
+  /** Runs if all conditions hold. Each list may write a key at most once, except with several adds that have a `pointer`. */
   do?: Iterable<Operation> | undefined;
   /** Runs if any condition fails. */
   otherwise?: Iterable<Operation> | undefined;
@@ -99,13 +100,15 @@ export function txnRequest({ when = [], do: operations = [], otherwise = [], req
   });
 }
 
-/** One of the keys, by which the transaction is routed. */
-export function someKey({ conditions, operations, otherwise }: TxnRequest): string | undefined {
-  return conditions[0]?.key ?? (operations[0] ?? otherwise[0])?.kind.value?.key;
+export async function sendTxn(calls: Calls, request: TxnRequest, options: CallOptions): Promise<TxnResult> {
+  const route = writeRoute(someKey(request));
+  const { succeeded, failedConditions, results } = await calls.run(true, options, (stub, call) => stub.txn(request, call), route);
+  return { succeeded, failedConditions, results: results.map(operationResult) };
 }
 
-export function txnResult({ succeeded, failedConditions, results }: TxnResponse): TxnResult {
-  return { succeeded, failedConditions, results: results.map(operationResult) };
+/** One of the keys, by which the transaction is routed. */
+function someKey({ conditions, operations, otherwise }: TxnRequest): string | undefined {
+  return conditions[0]?.key ?? (operations[0] ?? otherwise[0])?.kind.value?.key;
 }
 
 function operationResult({ kind }: OperationResultMessage): OperationResult {
@@ -127,11 +130,15 @@ function conditionOf(condition: Condition, where: string): MessageInitShape<type
   checkOptions(where, condition, SCHEMAS.condition);
   const key = keyText(condition.key);
   const given = condition as Members;
+  if ("version" in given && Object.keys(given).every((name) => name === "key" || given[name] == null)) {
+    expectedVersion(`${where}: version`, given["version"]);
+  }
+
   switch (only(given, ["exists", "version", "value", "text", "raw", "field", "lease"], "a condition")) {
     case "exists":
       return { key, test: { case: "exists", value: given["exists"] === true } };
     case "version":
-      return { key, test: { case: "version", value: version("version", given["version"]) } };
+      return { key, test: { case: "version", value: expectedVersion("version", given["version"]) } };
     case "field":
       return { key, test: { case: "field", value: fieldTestMessage(given["field"], `${where}.field`) } };
     case "lease":
@@ -175,7 +182,7 @@ function contentOf(given: Members): { case: "value"; value: string } | { case: "
   }
 }
 
-function summand(by: unknown): bigint {
+export function summand(by: unknown): bigint {
   const whole = Number.isSafeInteger(by) ? BigInt(by as number) : by;
   if (typeof whole !== "bigint" || whole > I64_MAX || whole < -I64_MAX - 1n) {
     throw invalid("INVALID_VALUE", `by is ${String(by)}; it must be a whole number of 64 bits, beyond 2^53 a bigint`);

@@ -2,13 +2,16 @@
 
 import { pairsOf } from "./arguments.js";
 import { type Cache, type CacheOptions, DECODER, type Decoder } from "./cache.js";
-import type { BaseClient, BatchPutOptions, Entries, GetOptions, PutOptions, RangeOptions, ReadOptions, ScanOptions } from "./client.js";
+import type { BatchPutOptions, Entries, GetOptions, PutOptions, RangeOptions, ReadOptions, ScanOptions } from "./client-options.js";
+import type { BaseClient } from "./client.js";
 import type { Entry } from "./entry.js";
 import { invalid, type KvError } from "./errors.js";
+import { copyEntry, lastRead, rememberRead } from "./last-read.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import type { DocumentQueryOptions, QueryPage, QueryPageOptions } from "./queries.js";
-import { Codec, type StandardSchema, type TypedEntry } from "./schema.js";
+import { Codec, type TypedEntry } from "./schema.js";
 import type { ExpiryOptions, Transaction } from "./transact.js";
+import type { StandardSchema } from "./validator.js";
 import type { FilteredChange, FilteredWatchOptions, PutChange } from "./watch.js";
 
 /** An event from a typed watch. */
@@ -21,24 +24,24 @@ export interface TypedQueryPage<T> extends QueryPage {
 /** The typed reads and writes of one transaction. */
 export interface TypedTransaction<Output, Input = Output> {
   get(key: string): Promise<TypedEntry<Output> | undefined>;
-  /** Stores a valid value on commit. The result must be awaited if the schema is asynchronous. */
+  /**
+   * Stores a valid value on commit. If the transaction has read the key, the members that the schema does not know are
+   * kept. The result must be awaited if the schema is asynchronous.
+   */
   put(key: string, value: Input, options?: ExpiryOptions): Promise<void>;
 }
 
 type WithValues<Options> = Omit<Options, "keysOnly">;
 
 export interface TypedOptions {
-  /**
-   * Makes reads, filters and the stored document agree. Writes also store the schema's defaults. A value fails if the
-   * schema would drop one of its members, round one of its numbers, or generate a default on each read.
-   */
+  /** Makes a read fail if the schema would drop a stored member or round a number. */
   strict?: boolean | undefined;
 }
 
 export interface TypedCacheOptions<T> extends CacheOptions<TypedEntry<T>> {
   /**
-   * Receives the TYPE_MISMATCH error of each invalid value. The cache then ignores that value, so the key keeps its
-   * last valid entry, if it had one. The cache awaits the result, and fails if the callback throws.
+   * Receives the TYPE_MISMATCH error of each invalid value, which is otherwise logged as a warning. The cache awaits the
+   * result, and fails if the callback throws.
    */
   onInvalid?: ((error: KvError) => unknown) | undefined;
 }
@@ -58,8 +61,8 @@ export function typed<Input, Output>(
 
 /**
  * The methods work like those of the client. A value that fails the schema throws a `KvError` with the reason
- * TYPE_MISMATCH. Writes store the given value instead of the schema's output, because each read applies the schema.
- * An integer beyond 2^53 reaches the schema as a bigint, and a bigint is stored as a number.
+ * TYPE_MISMATCH. A write stores the given input with the schema's defaults, and rejects members that the schema would drop.
+ * An integer that a double would change reaches the schema as a bigint, and such a decimal as its nearest double.
  */
 export class TypedClient<Output, Input = Output> {
   readonly #client: BaseClient;
@@ -72,12 +75,17 @@ export class TypedClient<Output, Input = Output> {
   }
 
   /** Validates an entry from an untyped call, such as `txn`. */
-  decode(entry: Entry): Promise<TypedEntry<Output>> {
-    return this.#codec.decode(entry);
+  async decode(entry: Entry): Promise<TypedEntry<Output>> {
+    // Decode a copy, because a transaction or a cache returns the same entry to every read of the key.
+    const decoded = await this.#codec.decode(copyEntry(entry));
+    rememberRead(entry, lastRead(decoded));
+    return decoded;
   }
 
-  async put(key: string, value: Input, options?: PutOptions): Promise<bigint> {
-    return this.#client.putText(key, await this.#codec.encode(key, value), options);
+  /** With `ifUnchanged`, keeps the stored members that the schema does not know, and the digits of unchanged numbers. */
+  async put(key: string, value: Input, options: PutOptions = {}): Promise<bigint> {
+    checkOptions("put", options, SCHEMAS.put);
+    return this.#client.putText(key, await this.#codec.encode(key, value, options.ifUnchanged), options);
   }
 
   async batchPut(entries: Entries<Input>, options?: BatchPutOptions): Promise<number> {
@@ -87,7 +95,7 @@ export class TypedClient<Output, Input = Output> {
 
   async get(key: string, options?: GetOptions): Promise<TypedEntry<Output> | undefined> {
     const entry = await this.#client.get(key, options);
-    return entry && this.decode(entry);
+    return entry && this.#codec.decode(entry);
   }
 
   async batchGet(keys: Iterable<string>, options?: ReadOptions): Promise<TypedEntry<Output>[]> {
@@ -113,13 +121,13 @@ export class TypedClient<Output, Input = Output> {
 
   async *watch(options: WithValues<FilteredWatchOptions> = {}): AsyncGenerator<TypedChange<Output>, void, undefined> {
     for await (const change of this.#client.watch(options)) {
-      yield change.kind === "put" ? { ...change, entry: await this.decode(change.entry) } : change;
+      yield change.kind === "put" ? { ...change, entry: await this.#codec.decode(change.entry) } : change;
     }
   }
 
   /**
-   * Validates each value as it arrives. Without `onInvalid`, the reads that include an invalid value throw until it is
-   * replaced. Readers share values, so do not modify them.
+   * Validates each value as it arrives. The cache ignores an invalid value, so the key keeps its last valid entry, if it
+   * had one. Readers share values, so do not modify them.
    */
   async cache(prefix: string, options: TypedCacheOptions<Output> = {}): Promise<Cache<TypedEntry<Output>>> {
     checkOptions("cache", options, { ...SCHEMAS.cache, onInvalid: "callback" });
@@ -140,21 +148,20 @@ export class TypedClient<Output, Input = Output> {
       get: (key: string, extra?: unknown) => transaction.track("get", key, read(key, extra)),
 
       // Not async, so that an invalid value fails the function even if the result is not awaited.
-      put: (key, value, options) => {
-        const text = this.#codec.encode(key, value);
-        const write = (valid: string): void => transaction.putText(key, valid, options);
-        return typeof text === "string" ? Promise.resolve(write(text)) : transaction.track("put", key, text.then(write));
+      put: (key, value, options = {}) => {
+        checkOptions("Transaction.put", options, SCHEMAS.bufferedPut);
+        return transaction.update(key, (previous) => this.#codec.encode(key, value, previous), options) ?? Promise.resolve();
       },
     };
   }
 
   #decodeAll(entries: Entry[]): Promise<TypedEntry<Output>[]> {
-    return Promise.all(entries.map((entry) => this.decode(entry)));
+    return Promise.all(entries.map(async (entry) => this.#codec.decode(entry)));
   }
 
   async *#decodeEach(entries: AsyncIterable<Entry>): AsyncGenerator<TypedEntry<Output>, void, undefined> {
     for await (const entry of entries) {
-      yield await this.decode(entry);
+      yield this.#codec.decode(entry);
     }
   }
 }

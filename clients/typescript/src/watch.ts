@@ -11,7 +11,8 @@ import { text } from "./arguments.js";
 import { Attempts, backoffMs, retryable, type Calls, type Place } from "./calls.js";
 import { queryOf, type FieldTest } from "./documents.js";
 import { Entry } from "./entry.js";
-import { cancelled, failureOf, KvError } from "./errors.js";
+import { cancelled, failureOf, invalid, KvError } from "./errors.js";
+import { markPartial } from "./last-read.js";
 import { StallDetector } from "./stall.js";
 import { Stream } from "./stream.js";
 
@@ -27,6 +28,11 @@ export interface WatchOptions {
   start?: string | undefined;
   /** The exclusive end of that range. */
   end?: string | undefined;
+  /**
+   * Resumes after a saved `token` of a change, or starts with the current state if the token is empty, `null` or
+   * `undefined`. Cannot be combined with `token` or `state`.
+   */
+  resume?: string | null | undefined;
   /** Resume after a change from an earlier watch of the same keys. If empty, the watch starts now. */
   token?: string | undefined;
   /** First send the current state of the keys as puts. Cannot be combined with a token. */
@@ -118,6 +124,20 @@ export function applyChange(mirror: Map<string, Entry>, change: FilteredChange):
   }
 }
 
+/** Returns the request fields that select where a watch starts. */
+function startOf(options: WatchOptions): { token: string; state: boolean } {
+  const { resume, token, state } = options;
+  if (!("resume" in options)) {
+    return { token: text(token === undefined ? "" : token, "the token", "INVALID_TOKEN"), state: state === true };
+  }
+  if (token !== undefined || state !== undefined) {
+    throw invalid("INVALID_OPTION", "watch: resume replaces token and state; omit them");
+  }
+
+  const saved = text(resume ?? "", "resume", "INVALID_TOKEN");
+  return { token: saved, state: saved === "" };
+}
+
 export class Watch {
   readonly #calls: Calls;
   readonly #signal: AbortSignal | undefined;
@@ -146,8 +166,9 @@ export class Watch {
   /** Unregisters the callback that ends the stream when the client is closed. */
   #forget = (): void => undefined;
 
-  constructor(calls: Calls, options: FilteredWatchOptions, timeoutMs: number = calls.timeoutMs) {
-    const { keys = [], prefix, prefixes = [], start = "", end = "", token = "", state, keysOnly, progress, signal } = options;
+  /** `queued` is for the waiters of a lock, of which a node notifies only the first at once. */
+  constructor(calls: Calls, options: FilteredWatchOptions, timeoutMs: number = calls.timeoutMs, queued = false) {
+    const { keys = [], prefix, prefixes = [], start = "", end = "", keysOnly, progress, signal } = options;
     const key = (value: string): string => text(value, "a watched key", "INVALID_KEY");
     this.#calls = calls;
     this.#signal = signal;
@@ -158,10 +179,10 @@ export class Watch {
       prefixes: [...(prefix === undefined ? [] : [prefix]), ...prefixes].map(key),
       startKey: key(start),
       endKey: key(end),
-      token: text(token, "the token", "INVALID_TOKEN"),
-      state: state === true,
+      ...startOf(options),
       keysOnly: keysOnly === true,
       heartbeats: true,
+      queued,
       ...queryOf(options),
     });
     this.#begin = new Attempts(calls, false, signal, calls.clock.now() + BEGIN_MS);
@@ -207,6 +228,12 @@ export class Watch {
   #open({ endpoint, stub }: Place): Stream<WatchResponse> {
     this.#endpoint = endpoint;
     this.#fresh = true;
+    if (this.#request.queued && !this.#request.state) {
+      // A queued watch cannot resume from a token, so it starts again with a reset.
+      this.#request.token = "";
+      this.#request.state = this.#partial = true;
+    }
+
     const stream = new Stream(this.#signal, (signal) => stub.watch({ ...this.#request }, { signal }));
     this.#forget = this.#calls.onClose(() => void stream.close());
     return stream;
@@ -242,7 +269,7 @@ export class Watch {
       const { key, version } = item;
       const told = { key, version, token: (index === events.length - 1 && token) || request.token };
       if (kind === EventKind.PUT) {
-        changes.push({ kind: "put", ...told, entry: new Entry(item) });
+        changes.push({ kind: "put", ...told, entry: markPartial(new Entry(item), request.fields.length > 0) });
       } else if (kind === EventKind.UNMATCHED) {
         changes.push({ kind: "unmatched", ...told });
       } else {

@@ -9,7 +9,7 @@ import type { KvError } from "../src/errors.js";
 import type { HistoryPolicy, KeyVersion } from "../src/history-types.js";
 import type { KeyHistory, keyHistory } from "../src/history.js";
 import type { CreateIndexOptions } from "../src/queries.js";
-import type { StandardSchema } from "../src/schema.js";
+import type { StandardSchema } from "../src/validator.js";
 import type { Transaction } from "../src/transact.js";
 import type { Condition, Operation, OperationResult } from "../src/txn.js";
 import type { typed, TypedClient } from "../src/typed.js";
@@ -72,8 +72,8 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
     entries: Record<string, string>;
     keys: string[];
   };
-  const ifVersion = if_version === undefined ? undefined : BigInt(if_version as number | bigint);
-  const write = { ...lifetimeOf(given), requestId: request_id as string, ifVersion, ifExists: given["if_exists"] as boolean };
+  const versioned = if_version === undefined ? {} : { ifVersion: BigInt(if_version as number | bigint) };
+  const write = { ...lifetimeOf(given), requestId: request_id as string, ...versioned, ifExists: given["if_exists"] as boolean };
   const filter = (given["filter"] as Fields[] | undefined)?.map(fieldTest);
   const range = { ...rest, start: start as string, end: end as string, keysOnly: keys_only as boolean, filter };
   const query = { ...range, orderBy: order_by as string, ignoreCase: ignore_case as string[], asTime: as_time as string[], pageSize: page_size as number };
@@ -96,7 +96,7 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
     case "batch_get":
       return listed(await client.batchGet(keys, rest));
     case "touch":
-      return { version: await client.touch(key, (ttl as number | undefined) ?? null, { ifVersion, requestId: write.requestId }) };
+      return { version: await client.touch(key, (ttl as number | undefined) ?? null, { ...versioned, requestId: write.requestId }) };
     case "patch": {
       const method = "merge" in given ? "mergePatchText" : "jsonPatchText";
       const text = (given["merge"] ?? given["json_patch"]) as string;

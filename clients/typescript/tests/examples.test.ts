@@ -28,7 +28,7 @@ const PRINTED = {
     "removed user/2: true",
     "removed user/1: true",
   ],
-  lock: ["the lock is taken: true", "the holder writes: true", "the next token is greater: true", "the former holder writes: false"],
+  lock: ["the lock is taken: true", "the holder writes: done", "the next token is greater: true", "the former holder writes: lock-lost"],
   election: ["leader: n1", "leader: none", "leader: n2", "leader: none"],
   documents: ['tags: ["admin"]', 'adult: {"/name":"Ada","/age":36}', "people: 2", "folder: example/people/guests/"],
   indexes: [

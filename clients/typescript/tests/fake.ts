@@ -14,7 +14,8 @@ import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_detail
 import { AggregationService, HistoryService, KvService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Clock } from "../src/calls.js";
 import { grpc, grpcWeb } from "../src/channels.js";
-import { BaseClient, type ClientOptions } from "../src/client.js";
+import type { ClientOptions } from "../src/client-options.js";
+import { BaseClient } from "../src/client.js";
 import type { Router } from "../src/routing.js";
 
 export type Handlers = Partial<
@@ -106,9 +107,9 @@ export async function deadUrl(): Promise<string> {
 }
 
 /** An error as the server sends it. */
-export function refusal(code: Code, reason: string, retryAfterMs?: number, domain = "kvstore"): ConnectError {
+export function refusal(code: Code, reason: string, retryAfterMs?: number, domain = "kvstore", metadata: Record<string, string> = { max: "7" }): ConnectError {
   const error = new ConnectError(`refused with ${reason}`, code);
-  error.details.push({ desc: ErrorInfoSchema, value: { reason, domain, metadata: { max: "7" } } });
+  error.details.push({ desc: ErrorInfoSchema, value: { reason, domain, metadata } });
   if (retryAfterMs !== undefined) {
     const retryDelay = { seconds: BigInt(Math.floor(retryAfterMs / 1000)), nanos: (retryAfterMs % 1000) * 1e6 };
     error.details.push({ desc: RetryInfoSchema, value: { retryDelay } });

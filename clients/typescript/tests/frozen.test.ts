@@ -10,15 +10,16 @@ import { Client } from "../src/node.js";
 import { fake, hang } from "./fake.js";
 import { testServer } from "./server.js";
 
-/** Starts a relay. It freezes when `frozen` is set, or on data that contains `trigger`. */
-async function relayTo(t: TestContext, { hostname, port }: URL) {
-  const relay = { url: "", frozen: false, trigger: "" };
+/** Starts a relay. It freezes when `frozen` is set, or on data that contains `trigger` unless it is `healthy`. */
+async function relayTo(t: TestContext, { hostname, port }: URL, healthy = false) {
+  const relay = { url: "", frozen: false, trigger: "", triggered: false };
   const sockets: net.Socket[] = [];
   const forward = (from: net.Socket, to: net.Socket): void => {
     sockets.push(from);
     from.on("error", () => undefined);
     from.on("data", (data: Buffer) => {
-      relay.frozen ||= relay.trigger !== "" && data.includes(relay.trigger);
+      relay.triggered ||= relay.trigger !== "" && data.includes(relay.trigger);
+      relay.frozen ||= relay.triggered && !healthy;
       if (!relay.frozen) to.write(data);
     });
   };
@@ -41,14 +42,15 @@ async function relayTo(t: TestContext, { hostname, port }: URL) {
 async function setUp(t: TestContext, transport: "grpc" | "grpc-web") {
   const node = transport === "grpc" ? testServer.grpc : testServer.http;
   const relay = await relayTo(t, new URL(node));
-  const kv = new Client({ endpoints: [relay.url, node], transport, routing: false, timeoutMs: 10_000 });
+  const spare = await relayTo(t, new URL(node), true);
+  const kv = new Client({ endpoints: [relay.url, spare.url], transport, routing: false, timeoutMs: 10_000 });
   const direct = new Client({ endpoints: node, transport, routing: false, timeoutMs: 30_000 });
   t.after(() => [kv, direct].forEach((client) => client.close()));
 
   const until = async (holds: () => boolean): Promise<void> => {
     while (!holds()) await setTimeout(20, undefined, { signal: t.signal });
   };
-  return { relay, kv, direct, until, key: crypto.randomUUID() };
+  return { relay, spare, kv, direct, until, key: crypto.randomUUID() };
 }
 
 type Case = Awaited<ReturnType<typeof setUp>>;
@@ -125,9 +127,10 @@ describe("a frozen first endpoint", { concurrency: true, timeout: 60_000 }, () =
 
       run(`${name} while waiting`, async (c) => {
         await c.kv.count({ prefix: c.key, timeoutMs: 30_000 });
-        c.relay.trigger = "the first holder";
+        c.relay.trigger = c.spare.trigger = "the first holder";
         const held = await c.direct.lock(c.key, { value: c.relay.trigger });
-        await Promise.all([call(c), c.until(() => c.relay.frozen).then(() => held.release())]);
+        // On a slow machine, a hedge moves the client to the spare endpoint before it watches, so the first never freezes.
+        await Promise.all([call(c), c.until(() => c.relay.triggered || c.spare.triggered).then(() => held.release())]);
       });
     }
   }

@@ -19,7 +19,8 @@ test("unsafe arguments are rejected", async () => {
   const past = keyHistory(kv);
 
   // @ts-expect-error: the condition is missing
-  await assert.rejects(past.rollback("a", 1n, { ifVersion: undefined }), /needs ifUnchanged or ifVersion/);
+  await assert.rejects(past.rollback("a", 1n, { ifVersion: undefined }), /not a version.*ifUnchanged/);
+  await assert.rejects(past.rollback("a", 1n, {} as never), /needs ifUnchanged or ifVersion/);
   await assert.rejects(past.rollback("a", 0n, { ifVersion: 1n }), /toVersion is 0n/);
   await assert.rejects(past.planRollback("a", new Date("yesterday")), /valid Date/);
   await assert.rejects(past.disableHistory({ pattern: "" }), /pattern is empty/);

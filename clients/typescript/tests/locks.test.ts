@@ -9,7 +9,7 @@ import { Code } from "@connectrpc/connect";
 
 import { EventKind } from "../gen/kvstore/v1/kv_pb.js";
 import { SYSTEM_CLOCK } from "../src/calls.js";
-import { Client, type Lease } from "../src/node.js";
+import { Client, type Lease, type Lock } from "../src/node.js";
 import { fake, hang, refusal, TestClient, type Handlers } from "./fake.js";
 import { testServer } from "./server.js";
 
@@ -116,6 +116,58 @@ describe("on a scripted server", { timeout: 60_000 }, () => {
     });
   }
 
+  test("a waiter keeps one queued watch across lost races, and skips stale releases", async () => {
+    const gone = (version: bigint) => ({ events: [{ kind: EventKind.DELETED, item: { key: "a", version } }], token: "t" });
+    const winners = ["5", "9", "11"];
+    const closed = Promise.withResolvers<void>();
+    const watches: boolean[] = [];
+    await using node = await leaseServer({
+      put: () => (winners.length > 0 ? Promise.reject(refusal(Code.Aborted, "VERSION_MISMATCH", undefined, undefined, { actual: winners.shift()! })) : { version: 13n }),
+      async *watch(request, context) {
+        if (!request.queued) return;
+        watches.push(request.state);
+        context.signal.addEventListener("abort", () => closed.resolve());
+        yield* [{ events: heldBy(77n), token: "t" }, gone(6n), gone(8n), gone(10n)];
+        // Only the releases 6 and 10 may cause a put. A third put would leave no winner, and acquire the lock too early.
+        while (winners.length > 0) await setTimeout(10, undefined, { signal: context.signal });
+        yield { events: [{ kind: EventKind.PUT, item: { key: "a", version: 12n, lease: 1n } }], token: "t" };
+        await hang(request, context);
+      },
+    });
+    using kv = open(node.url);
+
+    assert.equal((await kv.lock("a")).token, 12n);
+    await closed.promise;
+    assert.deepEqual(watches, [true]);
+  });
+
+  test("a queued watch reconnects with the state instead of a token", async () => {
+    const starts: unknown[] = [];
+    await using node = await leaseServer({
+      put: () => (starts.length < 2 ? Promise.reject(HELD) : { version: 9n }),
+      async *watch(request) {
+        yield { events: starts.push([request.state, request.token]) === 1 ? heldBy(77n) : [], token: "t" };
+      },
+    });
+    using kv = open(node.url);
+
+    await kv.lock("a");
+    assert.deepEqual(starts.slice(0, 2), [[true, ""], [true, ""]]);
+  });
+
+  test("the lease decides the end of a block whose release fails", async () => {
+    let now = 0;
+    await using node = await leaseServer({ put: () => ({ version: 5n }), delete: () => Promise.reject(refusal(Code.DataLoss, "CORRUPTION")) });
+    using kv = new TestClient({ endpoints: node.url }, { ...SYSTEM_CLOCK, now: () => now });
+    const hold = async (ms: number) => {
+      await using _lock = await kv.lock("a", { ttl: 600 });
+      now += ms;
+    };
+
+    await hold(1_000);
+    await assert.rejects(hold(600_000), { kind: "lock-lost" });
+  });
+
   test("the default ttl comes from the cluster", async () => {
     for (const [header, ttl] of Object.entries({ "50": 50, "3600": 3600, "": 10, "9": 10, "3601": 10, "5e1": 10, "-50": 10 })) {
       await using node = await leaseServer({ getRing: advertising(header), put: () => ({ version: 5n }) });
@@ -220,6 +272,30 @@ describe("on a running server", { timeout: 60_000 }, () => {
       }
     };
     await Promise.all(Array.from({ length: 4 }, contend));
+  });
+
+  test("a block fails if its lock was lost, unless it has released the lock or is a leader's", async () => {
+    using kv = new Client({ endpoints: testServer.grpc, timeoutMs: 30_000 });
+    const key = crypto.randomUUID();
+    const lost = { name: "KvError", kind: "lock-lost", code: "ABORTED", reason: "LOCK_LOST", metadata: { key } };
+    const evicted = async (acquire: Promise<Lock>, then?: (lock: Lock) => Promise<unknown>) => {
+      await using lock = await acquire;
+      await kv.revokeLease(lock.lease.id);
+      await (await kv.lock(key)).release();
+      await then?.(lock);
+    };
+
+    await assert.rejects(evicted(kv.lock(key)), lost);
+    await assert.rejects(evicted(kv.lock(key), (lock) => lock.transact((t) => t.put(`${key}/report`, 1))), lost);
+    await assert.rejects(evicted(kv.lock(key), (lock) => lock.transact((t) => t.get(`${key}/report`))), lost);
+    await evicted(kv.lock(key), (lock) => lock.release());
+    await evicted(kv.election(key).campaign(1));
+    assert.equal(await kv.get(`${key}/report`), undefined);
+
+    await using lock = await kv.lock(key, { ttl: 600 });
+    await lock.transact((t) => t.put(`${key}/report`, 2));
+    assert.equal((await kv.get(`${key}/report`))?.text, "2");
+    kv.close(); // The lock lasts until its lease's deadline, so the block ends normally.
   });
 
   test("a revoked leader is fenced and replaced", async () => {

@@ -156,15 +156,24 @@ test("every conditional write accepts the current entry, and rejects a missing o
   await kv.put("c", 0, { ifUnchanged: undefined });
   const old = await kv.get("c");
   for (const write of writes) {
-    await kv.put("c", { n: 1 }, { ifVersion: undefined });
+    await kv.put("c", { n: 1 });
     await assert.rejects(write({ ifUnchanged: undefined }), { kind: "version-mismatch" });
     await assert.rejects(write({ ifUnchanged: old }), { kind: "version-mismatch" });
+    for (const ifVersion of [undefined, null]) {
+      await assert.rejects(write({ ifVersion } as never), { kind: "invalid-argument", message: /ifUnchanged/ });
+    }
     await write({ ifUnchanged: await kv.get("c", { pointer: "/n" }) });
   }
 
   await kv.put("c", 1);
   const when = [unchanged("c", await kv.get("c")), unchanged("c", old), unchanged("c", undefined), unchanged("none", undefined)];
   assert.deepEqual((await kv.txn({ when })).failedConditions, [1, 2]);
+});
+
+test("an undefined version is rejected in conditions, and where it is not an option", async () => {
+  const missing = { kind: "invalid-argument", message: /ifUnchanged/ };
+  await assert.rejects(kv.txn({ when: [{ key: "c", version: undefined as never }], do: [{ delete: "c" }] }), missing);
+  await assert.rejects(kv.batchPut({ c: 1 }, { ifVersion: undefined } as never), { reason: "INVALID_OPTION" });
 });
 
 test("ifUnchanged is rejected where it would not protect the write", async () => {

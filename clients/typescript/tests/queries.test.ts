@@ -106,7 +106,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
   });
 }
 
-test("only queries accept membership tests and orderBy", async () => {
+test("calls that cannot carry membership tests or orderBy reject them", async () => {
   await using server = await fake({});
   using client = new Client({ endpoints: server.url });
   const field = { pointer: "/tags", op: "contains", value: "a" } as const;
@@ -114,11 +114,7 @@ test("only queries accept membership tests and orderBy", async () => {
 
   for (const call of [
     // @ts-expect-error
-    () => keys(client.range({ filter })),
-    // @ts-expect-error
-    () => keys(client.scan({ filter })),
-    // @ts-expect-error
-    () => client.count({ filter }),
+    () => client.listFolder({ filter }).next(),
     // @ts-expect-error
     () => client.watch({ filter }).next(),
     // @ts-expect-error
@@ -126,7 +122,7 @@ test("only queries accept membership tests and orderBy", async () => {
     // @ts-expect-error
     () => client.txn({ when: [{ key: "k", field }] }),
   ]) {
-    await assert.rejects(call, { kind: "invalid-argument", message: /only queries/ });
+    await assert.rejects(call, { kind: "invalid-argument", message: /only ranges, scans, counts and queries/ });
   }
   // @ts-expect-error
   await assert.rejects(keys(client.range({ orderBy: "/a" })), { reason: "INVALID_OPTION" });

@@ -13,7 +13,7 @@ import xxhash from "xxhash-wasm";
 import { GetRingResponseSchema, KvService, type GetRingResponse, type PutRequest } from "../gen/kvstore/v1/kv_pb.js";
 import { Calls, SYSTEM_CLOCK, type Channel } from "../src/calls.js";
 import { grpc } from "../src/channels.js";
-import type { ClientOptions } from "../src/client.js";
+import type { ClientOptions } from "../src/client-options.js";
 import { Client } from "../src/node.js";
 import { NODES_MAX, RING_KEPT_MS, Router, shardOf, UNUSED_KEPT_MS } from "../src/routing.js";
 import { fake, freezeTimers, refusal, TestClient, TestClock, type Fake } from "./fake.js";

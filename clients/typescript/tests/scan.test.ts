@@ -7,7 +7,7 @@ import { Code, type HandlerContext } from "@connectrpc/connect";
 
 import { Consistency, type RangeRequest } from "../gen/kvstore/v1/kv_pb.js";
 import { grpcWeb } from "../src/channels.js";
-import type { ScanOptions } from "../src/client.js";
+import type { ScanOptions } from "../src/client-options.js";
 import { Client, type KvError } from "../src/node.js";
 import { fake, freezeTimers, hang, refusal, TestClient, TestClock, type Handlers } from "./fake.js";
 

@@ -250,6 +250,40 @@ test("key that always changes ends at the deadline", async () => {
   await assert.rejects(late, isKvError("deadline-exceeded", ""));
 });
 
+test("persistent conflicts name the contended keys", async () => {
+  await using at = await store(create(TxnResponseSchema, { failedConditions: [0, 2] }), create(TxnResponseSchema, { failedConditions: [2] }));
+  const run = async (t: Transaction): Promise<void> => {
+    for (const key of ["warm", "cold", "hot"]) await t.get(key);
+  };
+  const contention = { kind: "version-mismatch", message: /writers of "hot", "warm" until/, metadata: { key: "hot" } };
+  await assert.rejects(at.client.transact(run, { timeoutMs: 2000 }), contention);
+
+  const slow = async (t: Transaction): Promise<void> => {
+    await at.clock.sleep(1500);
+    await run(t);
+  };
+  await assert.rejects(at.client.transact(slow, { timeoutMs: 2000 }), { kind: "version-mismatch", metadata: { key: "hot" } });
+});
+
+test("adds are summed by pointer, read nothing, and yield to a later write", async () => {
+  await using at = await store(DONE);
+  await at.client.transact((t) => {
+    t.add("a");
+    t.add("a", 2n);
+    t.add("b", 1, { pointer: "/x", ttl: 9 });
+    t.add("b", -1, { pointer: "/y" });
+    t.add("c");
+    t.delete("c");
+  });
+  const sent = at.sent[0]?.operations.map(({ kind }) => (kind.case === "add" ? [kind.value.key, kind.value.by, kind.value.pointer, kind.value.ttl] : kind.case));
+  assert.deepEqual(sent, ["delete", ["a", 3n, undefined, undefined], ["b", 1n, "/x", 9], ["b", -1n, "/y", undefined]]);
+  assert.deepEqual(at.sent[0]?.conditions, []);
+
+  await assert.rejects(at.client.transact((t) => (t.add("a"), t.get("a").catch(() => undefined))), { kind: "invalid-argument", message: /after an add/ });
+  await assert.rejects(at.client.transact((t) => (t.put("a", 1), t.add("a"))), { kind: "invalid-argument", message: /after a put/ });
+  assert.equal(at.sent.length, 1);
+});
+
 test("signal ends the runs", async () => {
   await using at = await store(REFUSED);
   const ending = new AbortController();

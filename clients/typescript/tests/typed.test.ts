@@ -42,10 +42,6 @@ for (const [key, people] of Object.entries(VIEWS)) {
         const change = await first(people.watch({ prefix: key, state: true }));
         return change.kind === "put" ? change.entry : undefined;
       },
-      async () => {
-        using cache = await people.cache(key);
-        return cache.get(key);
-      },
     ];
 
     await people.put(key, { age: "36" }, { ifUnchanged: await people.get(key) });
@@ -55,7 +51,10 @@ for (const [key, people] of Object.entries(VIEWS)) {
       assert.deepEqual(entry?.json(), { age: "36" });
     }
 
-    await kv.put(key, { age: null }, { ifUnchanged: await people.get(key) });
+    using cache = await people.cache(key, { onInvalid: () => undefined });
+    assert.equal(cache.get(key)?.value.age, 36);
+
+    await kv.put(key, { age: null });
     for (const read of reads) {
       await assert.rejects(read, mismatch);
     }

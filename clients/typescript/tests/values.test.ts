@@ -92,6 +92,15 @@ test("put encodes values as JSON, putText sends text as it is, putRaw bytes", as
   ]);
 });
 
+test("a large text arrives unchanged, with the other fields of its put", async () => {
+  let sent: unknown;
+  await using server = await fake({ put: ({ key, content, ttl }) => ((sent = [key, content.value, ttl]), { version: 1n }) });
+  using client = new Client({ endpoints: server.url });
+  const text = JSON.stringify("aé東😀".repeat(20_000));
+  await client.putText("a", text, { ttl: 9 });
+  assert.deepEqual(sent, ["a", text, 9]);
+});
+
 test("a batch takes an object or a map, and every key that a string can be", async () => {
   const sent: [string, string][][] = [];
   await using server = await fake({
@@ -157,7 +166,7 @@ test("a value that JSON would lose is refused, with the path to it", async () =>
     [{ at: new Date(NaN) }, "value.at is an invalid date, which JSON cannot express"],
     [{ tags: new Set(["a"]) }, "value.tags is a Set, which JSON cannot express; convert it to plain data, or give it a toJSON method"],
     [Promise.resolve(1), "value is a Promise, which JSON cannot express"],
-    [{ again, list: [again, { n: 1n }] }, "value.list[1].n is a bigint, which JSON cannot express", "TypeError"],
+    [{ again, list: [again, { n: NaN }] }, "value.list[1].n is NaN, which JSON cannot express"],
     [cycle, "value.list[1].back is an object that contains itself, which JSON cannot express", "TypeError"],
   ] as const) {
     await assert.rejects(client.put("a", value), { name, message });
