@@ -5,6 +5,9 @@ The arguments are KVSTORE_ADDRESS, REDIS_ADDRESS and ROUNDS. The baseline of Pyd
 several times as fast as `dataclasses.asdict`.
 """
 
+# The linter does not install Pydantic.
+# mypy: disable-error-code="import-not-found", allow-subclassing-any
+
 import json
 import random
 import statistics
@@ -153,7 +156,7 @@ class Stores:
     def works(self, rng: random.Random, range_keys: list[str]) -> Iterator[Work]:
         kind, load = self.library.kind, self.library.load
         for size, lines in LINES.items():
-            key, calls = f"typed/{lines}", 20_000 // lines
+            key, calls = f"typed/{lines}", 10_000 // lines
             order = self.store(key, random_order(rng, lines))
             yield Work(f"get {size}", calls, partial(self.get, key), partial(self.get_baseline, key), lambda a, b: a == b == order)
             yield Work(

@@ -222,7 +222,16 @@ def test_cycle_is_rejected():
 
 
 @pytest.mark.parametrize("number", [str(LONG), "1.10", "5.0", "0.1000000000000000000001", "1E+400", "19.99"])
-@pytest.mark.parametrize("field_kind", [Decimal, Decimal | None, int | Decimal, pydantic.condecimal(ge=0)])
+@pytest.mark.parametrize(
+    "field_kind",
+    [
+        Decimal,
+        Decimal | None,
+        int | Decimal,
+        pydantic.condecimal(ge=0),
+        Annotated[Decimal, pydantic.PlainValidator(lambda it: Decimal(str(it)))],
+    ],
+)
 def test_pydantic_decimal_keeps_its_digits(field_kind, number):
     kind = pydantic.create_model("Price", values=(list[field_kind], ...))
     text = f'{{"values":[{number}]}}'
@@ -257,7 +266,10 @@ def test_untyped_read_keeps_every_number(text, kind):
 
 
 def test_untyped_values_have_the_text_of_the_json_module():
-    value = {"é\n\x7f\u2028": [0.0, -0.0, 1e-7, 1e-4, 1e16, 1e22, 2.5, 10**30, HTTPStatus.OK, True, None], 1: ()}
+    value = {
+        "é\n\x7f\u2028": [0.0, -0.0, 1e-7, 1e-4, 1e16, 1e22, 2.5, 10**30, HTTPStatus.OK, True, None],
+        1: frozendict(a=()),
+    }
     assert encode(value) == json.dumps(value, ensure_ascii=False, separators=(",", ":"))
     assert Entry("k", 1, text='"\\ud800"').json() == "\ud800"
 

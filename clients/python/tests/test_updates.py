@@ -107,6 +107,22 @@ def test_member_is_not_stored_under_two_spellings():
     assert stored["visits"] == {str(visitor): {"name": "a", "x": 1}}
 
 
+@pytest.mark.parametrize("minimum", [None, 1])
+def test_unchanged_collection_stays_as_stored(minimum):
+    kind = pydantic.create_model("Post", title=(str, ...), tags=(list[Tag | None], Field(min_length=minimum)))
+    entry = Entry("k", 1, text='{"title":"a","tags":[ {"x":1e0, "name":"\\u0062"}, null ],"y":1}')
+    post = entry.decode(kind)
+    post.title = "b"
+    assert text_to_put(post, entry).decode() == entry.text.replace('"a"', '"b"')
+
+
+def test_unchanged_collection_is_not_decoded_again(monkeypatch):
+    entry = Entry("k", 1, text=f'{{"lines":[{{"x":1,"name":"a","id":"{uuid4()}"}}]}}')
+    user = entry.decode(User)
+    monkeypatch.delattr(Line, "__init__")
+    assert json.loads(text_to_put(replace(user, name="b"), entry))["lines"] == entry.json()["lines"]
+
+
 def test_member_that_became_an_omitted_default_does_not_return():
     assert update('{"note":"a","x":1}', Profile, lambda it: setattr(it, "note", None)) == {"nickName": "", "x": 1}
 
@@ -125,6 +141,7 @@ def test_last_of_duplicate_members_counts():
         (f"[{LONG}]", list[float], lambda _: [1.0], "at /0: its array"),
         ('{"name":"a","x":1}', Tag, asdict, "at /x: the new value is a dict"),
         ('{"name":"a","x":1}', Tag, lambda _: Line("b"), "at /x: the new value is a Line"),
+        ('{"name":"a","x":"\\ud800"}', Tag, lambda _: Tag("b"), "a lone surrogate"),
         ('{"old":"a"}', Renamed, lambda _: Renamed(title="b"), "at /title: the result would not read back"),
     ],
 )

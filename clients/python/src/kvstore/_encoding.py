@@ -7,13 +7,13 @@ a record that departs from its annotations, is converted by the classes that it 
 
 import dataclasses
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import cache
 from types import NoneType
-from typing import Any, Literal, NoReturn, Union, get_args
+from typing import Any, Literal, NamedTuple, NoReturn, Union, get_args
 from uuid import UUID
 
 from msgspec import Raw
@@ -23,11 +23,20 @@ from kvstore import _pydantic as pydantic
 from kvstore import _types as types
 
 type Converter = Callable[[Any], Any]
-#: The outermost records of a value that might not read back, each with its converted form.
-type Unverified = list[tuple[object, object]]
+#: The outermost records of a value that might not read back.
+type Unverified = list[UnverifiedRecord]
 
 #: The classes that need no conversion.
 _WRITABLE = frozenset({NoneType, bool, int, str, UUID, date})
+
+
+class UnverifiedRecord(NamedTuple):
+    """A record that a read might reject."""
+
+    record: object
+    converted: object
+    #: True if a read might also change the record.
+    may_change: bool
 
 
 class _UnexpectedClassError(Exception):
@@ -49,7 +58,7 @@ def _convert(value: Any, unverified: Unverified | None = None) -> Any:
     if kind in _SCALARS:
         return _SCALARS[kind](value)
 
-    if isinstance(value, dict):
+    if isinstance(value, (dict, frozendict)):
         members = value if all(type(key) is str for key in value) else _with_names(value)
         return {name: item if type(item) in _WRITABLE else _convert(item, unverified) for name, item in members.items()}
     if isinstance(value, (list, tuple)):
@@ -77,17 +86,16 @@ def _class_converter(kind: Any) -> Callable[[Any, Unverified | None], Any] | Non
 
     convert_annotated = _annotated(kind)
     validates = types.Trait.VALIDATES in types.traits(kind)
+    constrains = types.Trait.CONSTRAINS in types.traits(kind)
 
     def convert(value: Any, unverified: Unverified | None) -> Any:
         try:
-            converted = convert_annotated(value)
-            if not validates:
-                return converted
+            converted, may_change = convert_annotated(value), validates
         except _UnexpectedClassError:
-            converted = _convert(_content(value))
+            converted, may_change = _convert(_content(value)), True
 
-        if unverified is not None:
-            unverified.append((value, converted))
+        if unverified is not None and (may_change or constrains):
+            unverified.append(UnverifiedRecord(value, converted, may_change))
         return converted
 
     return convert
@@ -121,9 +129,10 @@ def _decimal(value: Decimal) -> object:
 
 def _datetime(value: datetime) -> object:
     """Converts to UTC with six fractional digits, so that an index orders the text like the instants."""
-    if value.tzinfo is not UTC:
-        if value.utcoffset() is None:
-            raise ValueError(f"the datetime {value} has no time zone; set its tzinfo, as in datetime.now(timezone.utc)")
+    offset = value.utcoffset()
+    if offset is None:
+        raise ValueError(f"the datetime {value} has no time zone; set its tzinfo, as in datetime.now(timezone.utc)")
+    if offset:
         value = value.astimezone(UTC)
 
     if type(value) is not datetime:
@@ -156,7 +165,7 @@ def _sorted(items: list[Any]) -> list[Raw]:
     return list(map(Raw, sorted(map(json.write, items))))
 
 
-def _with_names(mapping: dict[Any, Any]) -> dict[str, Any]:
+def _with_names(mapping: Mapping[Any, Any]) -> dict[str, Any]:
     """Replaces the keys with their member names."""
     members = {}
     for key, item in mapping.items():
@@ -240,7 +249,7 @@ def _mapping(key_kind: Any, item_kind: Any) -> Converter:
     verify_key, convert_item = _annotated(key_kind), _annotated(item_kind)
 
     def convert(value: Any) -> Any:
-        if not isinstance(value, dict):
+        if not isinstance(value, (dict, frozendict)):
             raise _UnexpectedClassError
         if key_kind is not str or not all(type(key) is str for key in value):
             for key in value:
@@ -293,13 +302,7 @@ def _record(kind: Any) -> Converter:
 def _compile_record(kind: Any) -> Converter:
     """Generates one expression for all members, which is three times as fast as a loop over the fields."""
     origin = types.origin_of(kind)
-    if pydantic.is_model(origin):
-        fields = pydantic.plain_fields(origin)
-    else:
-        try:
-            fields = [(field.name, field.name, types.hints(kind)[field.name]) for field in dataclasses.fields(origin)]
-        except TypeError:
-            fields = []
+    fields = types.written_fields(kind)
     if not fields:
         return _unexpected
 

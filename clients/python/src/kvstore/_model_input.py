@@ -18,6 +18,8 @@ from kvstore._pydantic import Schema
 type Path = list[str | int]
 
 _OBJECTS = ("model-fields", "dataclass-args", "typed-dict")
+_WALKED = frozenset({dict, list, Decimal})
+_ANY: Schema = {"type": "any"}
 
 #: Reduces JSON text to the shapes of its numbers: "0" for a digit or a point, and "," for whatever can end a number.
 _SHAPES = bytes.maketrans(b"123456789.+-E}] \t\r\n", b"000000000000e,,,,,,")
@@ -76,7 +78,8 @@ def _exact(number: Decimal, kinds: set[str]) -> object:
         return number if math.isfinite(number) else "out of range"
     if "decimal" in kinds:
         # A validator still receives a number if the float has the same digits.
-        return number if "str" in kinds or str(number) == repr(float(number)).removesuffix(".0") else str(number)
+        text = str(number)
+        return number if "str" in kinds or (len(text) <= 15 and text[-1] != "0" and "E" not in text) else text
     if "int" in kinds and float(number).is_integer():
         return int(number) if number == int(number) else number if "str" in kinds else str(number)
     return number
@@ -92,10 +95,15 @@ class _Walker:
         self._definitions: dict[str, Schema] = {}
         #: By the id of an object's schema, the schemas of its members under each name that they may have.
         self._members: dict[int, dict[str, Schema]] = {}
+        #: The results of `_kinds` and `_innermost`, by the id of the schema.
+        self._known_kinds: dict[int, set[str]] = {}
+        self._unwrapped: dict[int, tuple[Schema, Schema | None]] = {}
 
     def walk(self, part: Any, schema: Schema, config: Schema) -> Any:
         if type(part) is Decimal and self._quotes:
-            return _exact(part, self._kinds(schema))
+            if id(schema) not in self._known_kinds:
+                self._known_kinds[id(schema)] = self._kinds(schema)
+            return _exact(part, self._known_kinds[id(schema)])
         if type(part) not in (dict, list):
             return part
 
@@ -104,15 +112,15 @@ class _Walker:
             return self.walk(part, self._choose(part, schema, config), config)
 
         if type(part) is list:
-            items = schema.get("items_schema") or schema.get("fields") or {}
+            items = schema.get("items_schema") or schema.get("fields") or _ANY
             items = items if isinstance(items, list) else [items]
             return [self.walk(item, items[min(index, len(items) - 1)], config) for index, item in enumerate(part)]
         if schema.get("type") not in _OBJECTS:
-            return {name: self.walk(item, schema.get("values_schema", {}), config) for name, item in part.items()}
+            return {name: self.walk(item, schema.get("values_schema", _ANY), config) for name, item in part.items()}
 
         members = self._members_of(schema, config)
         for name, item in part.items():
-            if type(item) in (dict, list, Decimal) and name in members:
+            if type(item) in _WALKED and name in members:
                 part[name] = self.walk(item, members[name], config)
         return part if self._move is None else self._move(part, schema, config)
 
@@ -127,17 +135,25 @@ class _Walker:
         """Returns the type of a schema, or the types of a union's choices."""
         schema, _ = self._unwrap(schema, {})
         if "choices" not in schema:
-            return {schema.get("type", "any")}
+            return {schema["type"]}
         return {kind for choice in _choices(schema) for kind in self._kinds(choice)}
 
     def _unwrap(self, schema: Schema, config: Schema) -> tuple[Schema, Schema]:
         """Skips references, defaults, validators and other wrappers, and returns the innermost configuration."""
+        if id(schema) not in self._unwrapped:
+            self._unwrapped[id(schema)] = self._innermost(schema)
+        inner, own_config = self._unwrapped[id(schema)]
+        return inner, config if own_config is None else own_config
+
+    def _innermost(self, schema: Schema) -> tuple[Schema, Schema | None]:
+        config = None
         while True:
             config = schema.get("config", config)
             if "definitions" in schema:
                 self._definitions |= {each["ref"]: each for each in schema["definitions"]}
             wrapped = schema.get("schema") or schema.get("json_schema") or schema.get("lax_schema")
             wrapped = wrapped or self._definitions.get(schema.get("schema_ref", "")) or schema.get("steps", [None])[0]
+            wrapped = wrapped or pydantic.replaced_schema(schema)
             if wrapped is None:
                 return schema, config
             schema = wrapped

@@ -30,7 +30,12 @@ _CHILDREN = frozenset(
     {"schema", "items_schema", "keys_schema", "values_schema", "extras_schema", "json_schema", "lax_schema"}
     | {"fields", "choices", "definitions", "steps", "arguments_schema"}
 )
-#: The entries that do not make a read reject or change a value. Any other, such as a constraint, may do so if it is set.
+#: The entries that make a read reject some values, and change none.
+_CONSTRAINTS = frozenset(
+    {"gt", "ge", "lt", "le", "multiple_of", "max_digits", "decimal_places", "min_length", "max_length", "pattern"}
+    | {"tz_constraint", "now_op", "version"}
+)
+#: The entries that do not make a read reject or change a value. Any other may do so if it is set.
 _NEUTRAL_ENTRIES = _CHILDREN | frozenset(
     {"type", "ref", "schema_ref", "metadata", "config", "cls", "generic_origin", "model_name", "dataclass_name", "name"}
     | {
@@ -69,6 +74,7 @@ class Profile:
     needs_dump: bool
     #: A read may reject or change a value that matches the annotations.
     validates: bool
+    has_constraints: bool
     #: A serializer or an excluded field may be meant to write what the model cannot read.
     may_be_write_only: bool
     has_aliases: bool
@@ -105,12 +111,13 @@ def profile(kind: Any) -> Profile:
     validates = (
         needs_dump
         or has_one_way_aliases
-        or not (names <= _PLAIN_SCHEMAS and entries <= _NEUTRAL_ENTRIES)
+        or not (names <= _PLAIN_SCHEMAS and entries <= _NEUTRAL_ENTRIES | _CONSTRAINTS)
         or any(name.startswith("str_") and value for name, value in settings)
     )
     return Profile(
         needs_dump=needs_dump,
         validates=validates,
+        has_constraints=not entries.isdisjoint(_CONSTRAINTS),
         may_be_write_only=any(map(_may_be_write_only, schemas)),
         has_aliases=not entries.isdisjoint({"validation_alias", "serialization_alias"}),
         has_one_way_aliases=has_one_way_aliases,
@@ -130,10 +137,16 @@ def _schemas(part: object) -> Iterator[Schema]:
         is_schema = isinstance(part.get("type"), str)
         if is_schema:
             yield part
+            yield from _schemas(replaced_schema(part))
         part = [child for name, child in part.items() if name in _CHILDREN or not is_schema]
     if isinstance(part, (list, tuple)):
         for child in part:
             yield from _schemas(child)
+
+
+def replaced_schema(schema: Schema) -> Schema | None:
+    """Returns the schema of the annotation whose validation a `PlainValidator` replaces."""
+    return schema.get("serialization", {}).get("schema") if schema["type"] == "function-plain" else None
 
 
 def _may_be_write_only(schema: Schema) -> bool:

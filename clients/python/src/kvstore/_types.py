@@ -29,6 +29,8 @@ class Trait(Flag):
 
     #: A read may reject or change a value that matches the annotations, for example in a validator.
     VALIDATES = auto()
+    #: A read may reject such a value because of a constraint, such as a minimum, which changes no value.
+    CONSTRAINS = auto()
     #: The text does not show the class of each part, as in a union, so a read-back must compare the classes.
     AMBIGUOUS = auto()
     #: A read may add members.
@@ -131,6 +133,17 @@ def hints(kind: Any) -> dict[str, Any]:
     return {name: _substitute(hint, kind) for name, hint in found.items()}
 
 
+def written_fields(kind: Any) -> list[tuple[str, str, Any]]:
+    """Returns the attribute, member name and type of each field of a record, or nothing if they do not describe its JSON."""
+    origin = origin_of(kind)
+    if pydantic.is_model(origin):
+        return pydantic.plain_fields(origin)
+    try:
+        return [(field.name, field.name, hints(kind)[field.name]) for field in dataclasses.fields(origin)]
+    except TypeError:
+        return []
+
+
 def required_keys(kind: Any) -> frozenset[str]:
     """Returns the required keys of a `TypedDict`, whose own record ignores markers in postponed annotations."""
     origin = origin_of(kind)
@@ -222,6 +235,8 @@ def _dataclass_traits(origin: Any) -> Iterator[Trait]:
 def _model_traits(profile: pydantic.Profile) -> Iterator[Trait]:
     if profile.validates:
         yield Trait.VALIDATES
+    if profile.has_constraints:
+        yield Trait.CONSTRAINS
     if profile.is_ambiguous:
         yield Trait.AMBIGUOUS
     if profile.has_defaults:

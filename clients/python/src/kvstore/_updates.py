@@ -25,6 +25,7 @@ from kvstore._comparison import MISSING, Difference, fingerprint, first_differen
 from kvstore._decoding import MismatchError, decode
 from kvstore._encoding import encode
 from kvstore._types import Trait
+from kvstore._unchanged import unchanged_collections
 
 _split_object = msgspec.json.Decoder(dict[str, Raw]).decode
 _split_array = msgspec.json.Decoder(list[Raw]).decode
@@ -51,13 +52,38 @@ def updated_text(key: str, stored: str, kinds: Sequence[object], value: object, 
     """
     # Threads that share an entry may have read it as different types.
     kind = next((kind for kind in kinds if types.is_instance(value, kind)), kinds[0])
+    text = stored.encode().strip()
     try:
-        return _Update(stored.encode().strip(), kind).apply(value, new)
+        return _update_changed_members(text, kind, value, new) or _Update(text, kind).apply(value, new)
     except _ConflictError as conflict:
-        raise ValueError(
-            f"cannot update key {key!r} without losing the stored part{json.at(conflict.pointer)}: {conflict}; use a patch,"
-            " or replace the document with if_version, put_text or, in a transaction, a delete before the put"
-        ) from conflict.__cause__
+        raise _rejection(key, conflict.pointer, str(conflict)) from conflict.__cause__
+    except (msgspec.DecodeError, UnicodeEncodeError) as error:
+        raise _rejection(key, "", "it has the escape of a lone surrogate") from error
+
+
+def _rejection(key: str, pointer: str, problem: str) -> ValueError:
+    return ValueError(
+        f"cannot update key {key!r} without losing the stored part{json.at(pointer)}: {problem}; use a patch, or replace"
+        " the document with if_version, put_text or, in a transaction, a delete before the put"
+    )
+
+
+def _update_changed_members(stored: bytes, kind: object, value: object, new: bytes) -> bytes | None:
+    """Updates a record with its unchanged collections emptied, and then restores them. Returns `None` if that is unsafe."""
+    if type(value) is not kind or not types.is_record(kind) or Trait.VALIDATES in types.traits(kind):
+        return None
+
+    stored_members, new_members = _members(stored), _members(new)
+    kept = {name: stored_members[name] for name in unchanged_collections(kind, stored_members, new_members)}
+    if not kept:
+        return None
+
+    emptied = {name: part[:1] + part[-1:] for name, part in kept.items()}
+    try:
+        merged = _Update(_object(stored_members | emptied), kind).apply(value, _object(new_members | emptied))
+    except _ConflictError:
+        return None  # A constraint may forbid an empty collection.
+    return _object(_members(merged) | kept)
 
 
 class _Update:
@@ -144,7 +170,7 @@ class _Update:
             merged[name] = (
                 self._merge(stored[name], base[name], part, json.child_pointer(pointer, name)) if is_known else part
             )
-        return json.write({name: Raw(part) for name, part in merged.items()})
+        return _object(merged)
 
     def _merge_elements(self, stored: list[bytes], base: list[bytes], new: list[bytes], pointer: str) -> bytes:
         # The index in `stored` of each element of `base`.
@@ -199,6 +225,10 @@ class _Update:
 
 def _members(text: bytes) -> dict[str, bytes]:
     return {name: bytes(part) for name, part in _split_object(text).items()}
+
+
+def _object(members: dict[str, bytes]) -> bytes:
+    return json.write({name: Raw(part) for name, part in members.items()})
 
 
 def _elements(text: bytes) -> list[bytes]:

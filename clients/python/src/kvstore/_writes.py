@@ -1,6 +1,6 @@
 """Encodes a value for a write, and rejects a record that would not read back. See `clients/SPECIFICATION.md`.
 
-Only a record that has validators, or that departs from its annotations, is decoded for this check.
+Only a record that has validators or constraints, or that departs from its annotations, is decoded for this check.
 """
 
 import dataclasses
@@ -20,12 +20,12 @@ def checked_text(value: object) -> bytes:
     """Returns the JSON text of a value. Raises `TypeError` or `ValueError` rather than lose content."""
     unverified: Unverified = []
     text = encode(value, unverified)
-    for record, converted in unverified:
-        _check_reads_back(record, text if record is value else json.write(converted))
+    for record, converted, may_change in unverified:
+        _check_reads_back(record, text if record is value else json.write(converted), may_change)
     return text
 
 
-def _check_reads_back(record: object, text: bytes) -> None:
+def _check_reads_back(record: object, text: bytes, may_change: bool) -> None:
     kind = type(record)
     try:
         copy = decode(text, kind)
@@ -35,6 +35,8 @@ def _check_reads_back(record: object, text: bytes) -> None:
         if types.Trait.WRITE_ONLY in types.traits(kind):
             return
         raise _rejection(kind, mismatch.pointer, f"{mismatch}; correct the value or the annotation") from mismatch
+    if not may_change:
+        return
 
     # Text is compared instead of objects, because only what is written must survive. That exempts excluded fields.
     again = encode(copy)
