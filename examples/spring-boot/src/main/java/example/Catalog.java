@@ -2,9 +2,8 @@ package example;
 
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
+import io.github.kvstore.client.LockLostException;
 import io.github.kvstore.client.LockOptions;
-import io.github.kvstore.client.Op;
-import io.github.kvstore.client.Txn;
 import java.time.Duration;
 import java.util.List;
 import org.springframework.cache.annotation.CacheEvict;
@@ -39,13 +38,16 @@ public class Catalog {
     String key = "product/" + name;
     try (var lock =
         kv.lock("lock/" + key, LockOptions.defaults().withTimeout(Duration.ofSeconds(30)))) {
-      var product = new Product(name, kv.get(key, Product.class).map(Product::stock).orElse(0) + 1);
-      // The guard rejects the write if this instance has lost the lock, for example in a long
-      // pause.
-      if (!kv.txn(Txn.create().when(lock.guard()).then(Op.put(key, product))).succeeded()) {
-        throw new ResponseStatusException(HttpStatus.CONFLICT, "the lock was lost; try again");
-      }
-      return product;
+      // The commit fails if this instance has lost the lock, for example in a long pause.
+      return lock.transact(tx -> {
+        var product =
+            new Product(name, tx.get(key, Product.class).map(Product::stock).orElse(0) + 1);
+        tx.put(key, product);
+        return product;
+      });
+    } catch (LockLostException e) {
+      throw new ResponseStatusException(
+          HttpStatus.CONFLICT, "the lock was lost; check the stock", e);
     }
   }
 }

@@ -45,7 +45,7 @@ public final class AsyncKvClient extends AsyncKvCommands {
 
   /** Like {@link #range(KeyRange)}, with options. */
   public CompletableFuture<Page<Entry>> range(KeyRange range, RangeOptions options) {
-    return submit(() -> RangeQuery.entries(range, options, transport.json()).page(this));
+    return submit(() -> ScanCursor.of(range, options, transport.json()).page(this));
   }
 
   /**
@@ -310,7 +310,8 @@ public final class AsyncKvClient extends AsyncKvCommands {
   public <T> CompletableFuture<T> transact(Function<Transaction, T> function) {
     var result = new CompletableFuture<T>();
     return result.completeAsync(
-        () -> Transaction.run(transport, timeout, function, result::isDone), transport.executor());
+        () -> Transaction.run(transport, timeout, null, function, result::isDone),
+        transport.executor());
   }
 
   /**
@@ -348,10 +349,10 @@ public final class AsyncKvClient extends AsyncKvCommands {
   /** Like {@link #cache(String)}, with options. */
   public CompletableFuture<PrefixCache<Entry>> cache(String prefix, CacheOptions options) {
     return PendingResource.submit(
-        transport, () -> PrefixCache.open(transport, timeout, prefix, options, entry -> entry));
+        transport, () -> PrefixCache.open(transport, timeout, prefix, options, Entry.class));
   }
 
-  /** Like {@link #cache(String)}, for typed documents. */
+  /** Like {@link #cache(String)}, for typed documents. Each key keeps its last valid value. */
   public <T> CompletableFuture<PrefixCache<T>> cache(String prefix, Class<T> type) {
     return cache(prefix, type, CacheOptions.defaults());
   }
@@ -360,8 +361,7 @@ public final class AsyncKvClient extends AsyncKvCommands {
   public <T> CompletableFuture<PrefixCache<T>> cache(
       String prefix, Class<T> type, CacheOptions options) {
     return PendingResource.submit(
-        transport,
-        () -> PrefixCache.open(transport, timeout, prefix, options, entry -> entry.value(type)));
+        transport, () -> PrefixCache.open(transport, timeout, prefix, options, type));
   }
 
   /**

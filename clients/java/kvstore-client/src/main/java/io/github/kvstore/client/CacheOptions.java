@@ -8,15 +8,20 @@ import java.util.function.Consumer;
 public final class CacheOptions {
   private static final CacheOptions DEFAULTS =
       new CacheOptions(
-          100_000, 64L << 20, WatchOptions.all().withState().withProgress(), null, null);
+          100_000,
+          64L << 20,
+          WatchOptions.all().withState().withProgress(),
+          null,
+          new Validation(null, null));
 
   final long maxKeys;
   final long maxBytes;
   final WatchOptions watch;
   final PrefixCacheListener listener; // null if unset
-  final Validation validation; // null if unset
+  final Validation validation;
 
-  record Validation(Type type, Consumer<DecodingException> onInvalid) {}
+  /** Both components are null if unset. */
+  record Validation(Type strictType, Consumer<DecodingException> onInvalid) {}
 
   private CacheOptions(
       long maxKeys,
@@ -60,9 +65,18 @@ public final class CacheOptions {
   }
 
   /**
-   * Ignores each value that {@link Entry#strictValue} cannot decode as this type, and passes the
-   * exception to {@code onInvalid}, on the client's executor. The key keeps its last valid entry,
-   * if it had one.
+   * Sets the callback for the values that a typed cache ignores because they do not fit its type.
+   * It runs on the client's executor. By default, the cache logs a warning.
+   */
+  public CacheOptions withOnInvalid(Consumer<DecodingException> onInvalid) {
+    var changed =
+        new Validation(validation.strictType(), Objects.requireNonNull(onInvalid, "onInvalid"));
+    return new CacheOptions(maxKeys, maxBytes, watch, listener, changed);
+  }
+
+  /**
+   * Like {@link #withOnInvalid}, but the cache also ignores each value that {@link
+   * Entry#strictValue} cannot decode as this type, such as one with a misspelled member.
    */
   public CacheOptions withValidation(Type type, Consumer<DecodingException> onInvalid) {
     var checked =

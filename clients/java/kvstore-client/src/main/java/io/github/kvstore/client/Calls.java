@@ -70,7 +70,10 @@ final class Calls {
   }
 
   Call<?, ?, Long> put(String key, Object value, PutOptions options) {
-    return putCall(key, PutRequest.newBuilder().setValue(json.encode(value)), options);
+    Entry read = options.ifVersion == null ? null : options.ifVersion.sourceFor(key);
+    // The JDK encodes a long string faster than protobuf does.
+    ByteString text = ByteString.copyFromUtf8(Update.encode(json, read, value));
+    return putCall(key, PutRequest.newBuilder().setValueBytes(text), options);
   }
 
   Call<?, ?, Long> putRaw(String key, byte[] bytes, PutOptions options) {
@@ -212,13 +215,18 @@ final class Calls {
   }
 
   Call<?, ?, PartialResult<Long>> count(KeyRange range, CountOptions options, String pageToken) {
+    RangeOptions selection = options.selection;
+    if (!selection.membership.isEmpty()) {
+      return QueryCursor.of(range, QueryOptions.of(selection), json).count(pageToken);
+    }
+
     var request =
         CountRequest.newBuilder()
             .setPrefix(range.prefix)
             .setStartKey(range.start)
             .setEndKey(range.end)
-            .setConsistency(options.consistency.toProto())
-            .addAllFilter(FieldTest.toProto(options.filter, json))
+            .setConsistency(selection.consistency.toProto())
+            .addAllFilter(FieldTest.toProto(selection.filter, json))
             .setPageToken(pageToken);
     return Call.of(
         KvServiceGrpc.getCountMethod(),

@@ -10,7 +10,7 @@ import java.util.Optional;
  * @param key the key; empty for {@link Kind#RESET} and {@link Kind#PROGRESS}
  * @param version the version of the write, the delete or the expired value
  * @param entry the new entry for {@link Kind#PUT}, and otherwise empty
- * @param token the position for {@link WatchOptions#withToken}; empty until the initial state is
+ * @param token the position for {@link WatchOptions#withResume}; empty until the initial state is
  *     complete
  */
 public record Change(Kind kind, String key, long version, Optional<Entry> entry, String token) {

@@ -53,13 +53,13 @@ final class Checks {
   /** Rejects unpaired surrogates, which protobuf would replace with question marks. */
   static String text(String reason, String what, String text) {
     Objects.requireNonNull(text, what);
-    int index = 0;
-    while (index < text.length()) {
-      int codePoint = text.codePointAt(index);
-      if (codePoint >= Character.MIN_SURROGATE && codePoint <= Character.MAX_SURROGATE) {
-        throw Errors.invalid(reason, what + " has an unpaired surrogate at index " + index);
+    for (int index = 0; index < text.length(); index++) {
+      if (Character.isSurrogate(text.charAt(index))) {
+        if (Character.isBmpCodePoint(text.codePointAt(index))) {
+          throw Errors.invalid(reason, what + " has an unpaired surrogate at index " + index);
+        }
+        index++;
       }
-      index += Character.charCount(codePoint);
     }
     return text;
   }

@@ -1,20 +1,13 @@
 package io.github.kvstore.client;
 
-import java.util.List;
-import java.util.Objects;
-import java.util.stream.Stream;
-
 /** Immutable options for a count. */
 public final class CountOptions {
-  private static final CountOptions DEFAULTS =
-      new CountOptions(Consistency.LINEARIZABLE, List.of());
+  private static final CountOptions DEFAULTS = new CountOptions(RangeOptions.defaults());
 
-  final Consistency consistency;
-  final List<FieldTest> filter;
+  final RangeOptions selection;
 
-  private CountOptions(Consistency consistency, List<FieldTest> filter) {
-    this.consistency = consistency;
-    this.filter = filter;
+  private CountOptions(RangeOptions selection) {
+    this.selection = selection;
   }
 
   /** Returns the default options. */
@@ -29,11 +22,16 @@ public final class CountOptions {
 
   /** Sets the consistency level. The default is linearizable. */
   public CountOptions withConsistency(Consistency consistency) {
-    return new CountOptions(Objects.requireNonNull(consistency, "consistency"), filter);
+    return new CountOptions(selection.withConsistency(consistency));
   }
 
   /** Adds tests that a document must pass. */
   public CountOptions withFilter(FieldTest... tests) {
-    return new CountOptions(consistency, Stream.concat(filter.stream(), Stream.of(tests)).toList());
+    return new CountOptions(selection.withFilter(tests));
+  }
+
+  /** Adds membership tests that a document must pass. */
+  public CountOptions withMembership(MembershipTest... tests) {
+    return new CountOptions(selection.withMembership(tests));
   }
 }

@@ -18,8 +18,13 @@ final class Documents {
   /** A part of a document that a read and a write would change. */
   record Loss(String pointer, String problem) {
     Loss within(String name) {
-      return new Loss("/" + name.replace("~", "~0").replace("/", "~1") + pointer, problem);
+      return new Loss(pointerTo(name) + pointer, problem);
     }
+  }
+
+  /** Returns the JSON Pointer of a top-level member. */
+  static String pointerTo(String name) {
+    return "/" + name.replace("~", "~0").replace("/", "~1");
   }
 
   /** Returns whether the text is an object whose members are all named by JSON Pointers. */

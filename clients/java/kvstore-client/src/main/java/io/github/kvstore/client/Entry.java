@@ -7,18 +7,29 @@ import io.grpc.Status.Code;
 import java.io.IOException;
 import java.lang.reflect.Type;
 import java.time.Duration;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.stream.Stream;
 
-/** An immutable key with its value, which is JSON, raw bytes, or missing after a keys-only read. */
+/**
+ * A key with its value, which is JSON, raw bytes, or missing after a keys-only read. An entry is
+ * thread-safe. It remembers the types that it was decoded as, for {@link PutOptions#ifUnchanged}.
+ */
 public final class Entry {
   private final Item item;
   private final Json json;
+  private volatile List<Type> readTypes;
 
   Entry(Item item, Json json) {
+    this(item, json, List.of());
+  }
+
+  Entry(Item item, Json json, List<Type> readTypes) {
     this.item = item;
     this.json = json;
+    this.readTypes = readTypes;
   }
 
   /** Returns the key. */
@@ -99,10 +110,27 @@ public final class Entry {
   private Object decode(Type type, boolean strict) {
     String text = text();
     try {
-      return strict ? json.decodeStrictly(text, type) : json.decodeValue(text, type);
+      Object value = strict ? json.decodeStrictly(text, type) : json.decodeValue(text, type);
+      List<Type> known = readTypes;
+      if (known.isEmpty() || !known.getFirst().equals(type)) {
+        remember(type);
+      }
+      return value;
     } catch (IOException | RuntimeException e) {
       throw undecodable("is not a valid " + type.getTypeName() + ": " + e.getMessage(), e);
     }
+  }
+
+  private synchronized void remember(Type type) {
+    readTypes =
+        readTypes.isEmpty()
+            ? List.of(type)
+            : Stream.concat(Stream.of(type), readTypes.stream()).distinct().toList();
+  }
+
+  /** Returns the types that the value was decoded as, the latest first. */
+  List<Type> readTypes() {
+    return readTypes;
   }
 
   @Override

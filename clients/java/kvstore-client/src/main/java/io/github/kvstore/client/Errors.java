@@ -164,6 +164,11 @@ final class Errors {
     return new InvalidArgumentException(Code.INVALID_ARGUMENT, reason, message, Map.of());
   }
 
+  static KvException lockLost(String name, String consequence) {
+    String message = "the lock \"%s\" was lost, so %s".formatted(name, consequence);
+    return new LockLostException(Code.ABORTED, "LOCK_LOST", message, Map.of("key", name));
+  }
+
   static KvException closed(String what) {
     return new ClientClosedException(Code.CANCELLED, "", what + " is closed", Map.of());
   }

@@ -6,9 +6,9 @@ import java.util.Optional;
  * The version that a conditional write requires.
  *
  * @param version the version, or 0 if the key must not exist
- * @param sourceKey the key of the entry that supplied the version, or null if no entry did
+ * @param source the entry that supplied the version, or null if no entry did
  */
-record ExpectedVersion(long version, String sourceKey) {
+record ExpectedVersion(long version, Entry source) {
   static ExpectedVersion of(long version) {
     return new ExpectedVersion(Checks.version(version), null);
   }
@@ -26,18 +26,23 @@ record ExpectedVersion(long version, String sourceKey) {
               .formatted(entry.key()));
     }
 
-    return new ExpectedVersion(entry.version(), entry.key());
+    return new ExpectedVersion(entry.version(), entry);
+  }
+
+  long forKey(String key) {
+    sourceFor(key);
+    return version;
   }
 
   /** Rejects the entry of another key, because its version could match by accident. */
-  long forKey(String key) {
-    if (sourceKey != null && !sourceKey.equals(key)) {
+  Entry sourceFor(String key) {
+    if (source != null && !source.key().equals(key)) {
       throw Errors.invalid(
           "INVALID_OPTION",
           "the condition on \"%s\" has the entry of \"%s\"; pass the result of get(\"%s\")"
-              .formatted(key, sourceKey, key));
+              .formatted(key, source.key(), key));
     }
 
-    return version;
+    return source;
   }
 }

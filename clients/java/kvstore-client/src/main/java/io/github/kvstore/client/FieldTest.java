@@ -5,7 +5,9 @@ import java.util.function.BiConsumer;
 
 /**
  * A test of the part of a document at a JSON Pointer, for filters and transaction conditions. Only
- * two numbers or two strings have an order. A missing part fails every test except {@link #absent}.
+ * two numbers or two strings have an order, and two RFC 3339 times, such as an {@code Instant} and
+ * an {@code OffsetDateTime}, compare as instants. A missing part fails every test except {@link
+ * #absent}.
  */
 public final class FieldTest {
   private final String pointer;

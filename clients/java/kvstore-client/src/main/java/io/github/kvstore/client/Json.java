@@ -5,12 +5,20 @@ import java.io.IOException;
 import java.lang.reflect.Type;
 import java.util.Map;
 
-/** Adds validation, {@link JsonText} and {@link Strict} to the application's codec. */
+/** Adds validation and {@link JsonText} to the application's codec. */
 record Json(JsonCodec codec) {
+  interface Encoder {
+    String encode(Object value) throws IOException;
+  }
+
   String encode(Object value) {
+    return encode(value, codec::encode);
+  }
+
+  String encode(Object value, Encoder encoder) {
     String text;
     try {
-      text = value instanceof Strict strict ? encodeStrictly(strict) : textOf(value);
+      text = value instanceof JsonText encoded ? encoded.text() : encoder.encode(value);
     } catch (IOException | RuntimeException e) {
       KvException error =
           Errors.invalid("INVALID_JSON", "cannot encode the value as JSON: " + e.getMessage());
@@ -18,23 +26,6 @@ record Json(JsonCodec codec) {
       throw error;
     }
     return Checks.text("INVALID_JSON", "the JSON text", text);
-  }
-
-  private String textOf(Object value) throws IOException {
-    return value instanceof JsonText encoded ? encoded.text() : codec.encode(value);
-  }
-
-  private String encodeStrictly(Strict strict) throws IOException {
-    String text = textOf(strict.value);
-    String path = ObjectDifference.find(strict.value, codec.decode(text, strict.type));
-    if (path != null) {
-      throw new IOException(
-          "value"
-              + path
-              + " would read back changed; check for ignored properties, and for subclasses without"
-              + " type information");
-    }
-    return text;
   }
 
   /** Decodes a stored value. A projection fails unless the type keeps one of its members. */

@@ -230,7 +230,7 @@ public final class KvClient implements AutoCloseable {
 
   /** Like {@link #range(KeyRange)}, with options. */
   public Stream<Entry> range(KeyRange range, RangeOptions options) {
-    return RangeQuery.entries(range, options, transport.json()).stream(this);
+    return ScanCursor.of(range, options, transport.json()).stream(this);
   }
 
   /**
@@ -272,7 +272,7 @@ public final class KvClient implements AutoCloseable {
     return total;
   }
 
-  /** Like {@link #range(KeyRange)}, but can also order by a field and test membership. */
+  /** Like {@link #range(KeyRange)}, but can also order by fields. */
   public Stream<Entry> query(KeyRange range, QueryOptions options) {
     return QueryCursor.of(range, options, transport.json()).stream(this);
   }
@@ -523,7 +523,7 @@ public final class KvClient implements AutoCloseable {
    *     transaction, or leaves all its work to an unfinished future; nothing is written
    */
   public <T> T transact(Function<Transaction, T> function) {
-    return Transaction.run(transport, timeout, function, () -> false);
+    return Transaction.run(transport, timeout, null, function, () -> false);
   }
 
   /** Like {@link #transact}, for a function without a result. */
@@ -589,10 +589,10 @@ public final class KvClient implements AutoCloseable {
   /** Like {@link #cache(String)}, with options. */
   public PrefixCache<Entry> cache(String prefix, CacheOptions options) {
     Threads.checkMayBlock();
-    return PrefixCache.open(transport, timeout, prefix, options, entry -> entry).await();
+    return PrefixCache.open(transport, timeout, prefix, options, Entry.class).await();
   }
 
-  /** Like {@link #cache(String)}, for typed documents. */
+  /** Like {@link #cache(String)}, for typed documents. Each key keeps its last valid value. */
   public <T> PrefixCache<T> cache(String prefix, Class<T> type) {
     return cache(prefix, type, CacheOptions.defaults());
   }
@@ -600,8 +600,7 @@ public final class KvClient implements AutoCloseable {
   /** Like {@link #cache(String, Class)}, with options. */
   public <T> PrefixCache<T> cache(String prefix, Class<T> type, CacheOptions options) {
     Threads.checkMayBlock();
-    return PrefixCache.open(transport, timeout, prefix, options, entry -> entry.value(type))
-        .await();
+    return PrefixCache.open(transport, timeout, prefix, options, type).await();
   }
 
   /**

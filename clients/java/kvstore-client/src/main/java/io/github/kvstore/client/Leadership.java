@@ -10,4 +10,10 @@ public final class Leadership extends KvLock {
   public void resign() {
     release();
   }
+
+  /** Resigns. A lost leadership is not an error, because a leader usually runs until that loss. */
+  @Override
+  public void close() {
+    release();
+  }
 }

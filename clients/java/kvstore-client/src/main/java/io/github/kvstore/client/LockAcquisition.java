@@ -200,6 +200,7 @@ final class LockAcquisition {
     Lease lease;
     CompletableFuture<?> pendingPut;
     WatchStream watch;
+    long winnerVersion; // of the key that rejected the last put, or 0 if unknown
 
     void granted(Lease granted) {
       everGranted = true;
@@ -222,9 +223,21 @@ final class LockAcquisition {
         return;
       }
       if (watch == null) {
-        watch = WatchStream.open(transport, timeout, KeyObserver.options(name));
+        watch = WatchStream.open(transport, timeout, KeyObserver.options(name).withQueued());
       }
-      after(watch.next(), changes -> observed(observer.states(changes)));
+      after(
+          watch.next(),
+          changes -> observed(observer.states(changes.stream().filter(this::isNews).toList())));
+    }
+
+    /** A release before the holder that won the last race is no reason for another put. */
+    boolean isNews(Change change) {
+      boolean isRelease =
+          change.kind() == Change.Kind.DELETED || change.kind() == Change.Kind.EXPIRED;
+      if (change.kind() == Change.Kind.RESET) {
+        winnerVersion = 0;
+      }
+      return !isRelease || change.version() >= winnerVersion;
     }
 
     void observed(List<Optional<Entry>> states) {
@@ -275,7 +288,8 @@ final class LockAcquisition {
             }
             if (error == null) {
               next.accept(response);
-            } else if (error instanceof VersionMismatchException) {
+            } else if (error instanceof VersionMismatchException mismatch) {
+              winnerVersion = Long.parseLong(mismatch.metadata().getOrDefault("actual", "0"));
               occupied();
             } else {
               attemptFailed(Futures.unwrap(error));

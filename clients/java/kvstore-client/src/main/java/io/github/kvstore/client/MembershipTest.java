@@ -5,7 +5,7 @@ import java.util.Collection;
 import java.util.function.BiConsumer;
 
 /**
- * A test for membership in an array, for {@link QueryOptions#withMembership}. A missing part and a
+ * A test for membership in an array, for the {@code withMembership} options. A missing part and a
  * raw value fail every test.
  */
 public final class MembershipTest {

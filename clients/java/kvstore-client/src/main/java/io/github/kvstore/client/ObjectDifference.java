@@ -14,26 +14,99 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
+import java.util.function.Function;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 
-/** Compares two object graphs field by field, for strict reads and writes. */
+/** Compares two object graphs field by field, without needing {@code equals} methods. */
 final class ObjectDifference {
   /** Bounds the recursion, because back references can make both graphs cyclic. */
   private static final int DEPTH_MAX = 256;
 
-  private final List<Object> ancestors = new ArrayList<>();
+  private static final ClassValue<Boolean> OPAQUE =
+      new ClassValue<>() {
+        @Override
+        protected Boolean computeValue(Class<?> type) {
+          boolean isData =
+              type.isArray()
+                  || Collection.class.isAssignableFrom(type)
+                  || comparesAsText(type)
+                  || Stream.of(type.getMethods())
+                      .anyMatch(it ->
+                          it.getName().equals("equals") && it.getDeclaringClass() != Object.class);
+          return type.isSynthetic() || (isFromJdk(type) && !isData);
+        }
+      };
 
-  private ObjectDifference() {}
+  private final List<Object> ancestors = new ArrayList<>();
+  private final Function<Class<?>, List<Field>> fieldsOf;
+  private final boolean onlyLoss;
+
+  private ObjectDifference(Function<Class<?>, List<Field>> fieldsOf, boolean onlyLoss) {
+    this.fieldsOf = fieldsOf;
+    this.onlyLoss = onlyLoss;
+  }
 
   /** Returns the path of a difference, such as {@code .items[2]}, or null if there is none. */
   static String find(Object a, Object b) {
-    return new ObjectDifference().compare(a, b);
+    return new ObjectDifference(ObjectDifference::stateFields, false).compare(a, b);
+  }
+
+  /**
+   * Like {@link #find}, for a value and its decoded copy. It compares only the given fields, and
+   * ignores differences that lose no data, such as null for an empty list, or a map for an object
+   * in a field of the type {@code Object}.
+   */
+  static String findLoss(Object value, Object copy, Function<Class<?>, List<Field>> fieldsOf) {
+    return new ObjectDifference(fieldsOf, true).compare(value, copy);
+  }
+
+  /** Returns the instance fields of a class and its superclasses, without generated ones. */
+  static List<Field> stateFields(Class<?> type) {
+    return Stream.<Class<?>>iterate(type, Objects::nonNull, Class::getSuperclass)
+        .flatMap(owner -> Stream.of(owner.getDeclaredFields()))
+        .filter(field ->
+            (field.getModifiers() & (Modifier.STATIC | Modifier.TRANSIENT)) == 0
+                && !field.isSynthetic()
+                && !field.getName().contains("$"))
+        .toList();
+  }
+
+  static boolean isFromJdk(Class<?> type) {
+    ClassLoader loader = type.getClassLoader();
+    return loader == null || loader.equals(ClassLoader.getPlatformClassLoader());
+  }
+
+  /** Returns whether a value holds no data, like a mutex, an executor or a callback. */
+  static boolean isOpaque(Object value) {
+    return value != null && OPAQUE.get(value.getClass());
+  }
+
+  /** Returns whether a value is one that Jackson can be told to omit. */
+  static boolean isBlank(Object value) {
+    return isEmpty(value)
+        || Boolean.FALSE.equals(value)
+        || (value instanceof Number number && number.doubleValue() == 0);
+  }
+
+  private static boolean isEmpty(Object value) {
+    return switch (value) {
+      case null -> true;
+      case Collection<?> collection -> collection.isEmpty();
+      case Map<?, ?> map -> map.isEmpty();
+      case Optional<?> optional -> optional.isEmpty();
+      case String text -> text.isEmpty();
+      default -> value.getClass().isArray() && Array.getLength(value) == 0;
+    };
   }
 
   @SuppressWarnings("ReferenceEquality") // A cycle returns to the same instance.
   private String compare(Object a, Object b) {
-    if (a == null || b == null || a == b) {
-      return a == b ? null : "";
+    if (a == b || isOpaque(a) || (onlyLoss && isEmpty(a) && isEmpty(b))) {
+      return null;
+    }
+    if (a == null || b == null) {
+      return "";
     }
     if (ancestors.stream().anyMatch(ancestor -> ancestor == a)) {
       return null;
@@ -61,7 +134,7 @@ final class ObjectDifference {
       return compareInOrder(left, right);
     }
     if (a.getClass() != b.getClass()) {
-      return "";
+      return onlyLoss ? compareAcrossClasses(a, b) : "";
     }
 
     if (a instanceof Optional<?> left) {
@@ -71,6 +144,20 @@ final class ObjectDifference {
       return compareInOrder(elementsOf(a), elementsOf(b));
     }
     return compareFields(a, b);
+  }
+
+  private String compareAcrossClasses(Object value, Object copy) {
+    if (copy instanceof Map
+        || copy instanceof Collection
+        || copy instanceof String
+        || copy instanceof Number) {
+      return null; // The declared type leaves the class open.
+    }
+
+    boolean addsNoFields =
+        copy.getClass().isInstance(value)
+            && fieldsOf.apply(value.getClass()).size() <= fieldsOf.apply(copy.getClass()).size();
+    return addsNoFields ? compareFields(value, copy) : "";
   }
 
   private boolean contains(Set<?> set, Object element) {
@@ -111,29 +198,27 @@ final class ObjectDifference {
 
   private String compareFields(Object a, Object b) {
     // The JDK's own fields are inaccessible, and may be caches.
-    if (a.getClass().getName().startsWith("java.") || a instanceof Enum<?>) {
+    if (isFromJdk(b.getClass()) || a instanceof Enum<?>) {
       return isEqual(a, b) ? null : "";
     }
 
-    for (Class<?> type = a.getClass(); type != null; type = type.getSuperclass()) {
-      for (Field field : type.getDeclaredFields()) {
-        int modifiers = field.getModifiers();
-        if (Modifier.isStatic(modifiers)
-            || Modifier.isTransient(modifiers)
-            || field.isSynthetic()) {
-          continue;
-        }
-        if (!field.trySetAccessible()) {
-          return isEqual(a, b) ? null : "";
-        }
+    for (Field field : fieldsOf.apply(b.getClass())) {
+      if (!field.trySetAccessible()) {
+        return isEqual(a, b) ? null : "";
+      }
 
-        String path = compare(read(field, a), read(field, b));
-        if (path != null) {
-          return "." + field.getName() + path;
-        }
+      String path = compare(read(field, a), read(field, b));
+      if (path != null) {
+        return "." + field.getName() + path;
       }
     }
     return null;
+  }
+
+  /** Returns whether a JDK class has a value but no {@code equals} method. */
+  private static boolean comparesAsText(Class<?> type) {
+    return CharSequence.class.isAssignableFrom(type)
+        || type.getPackageName().equals("java.util.concurrent.atomic");
   }
 
   /** Ignores a decimal's scale and a time's zone, which Jackson normalizes. */
@@ -141,13 +226,16 @@ final class ObjectDifference {
     if (a instanceof BigDecimal decimal) {
       return decimal.compareTo((BigDecimal) b) == 0;
     }
+    if (comparesAsText(a.getClass())) {
+      return a.toString().equals(b.toString());
+    }
     if (a instanceof OffsetDateTime time) {
       return time.isEqual((OffsetDateTime) b);
     }
     return a instanceof ZonedDateTime time ? time.isEqual((ZonedDateTime) b) : Objects.equals(a, b);
   }
 
-  private static Object read(Field field, Object object) {
+  static Object read(Field field, Object object) {
     try {
       return field.get(object);
     } catch (IllegalAccessException e) {

@@ -9,10 +9,10 @@ import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -25,14 +25,14 @@ import java.util.function.Function;
 /**
  * A thread-safe, in-memory copy of the keys under a prefix, which a watch keeps current.
  *
- * <p>The cache is eventually consistent, even for the client's own writes, and may show part of a
- * cross-shard transaction. During an outage it serves its last state; see {@link #age}. It never
- * evicts, because an evicted key would appear to be missing. After it exceeds a bound of its {@link
- * CacheOptions}, or after a non-retryable error, every read throws that error.
+ * <p>The cache is eventually consistent, even for the client's own writes, but it never shows part
+ * of a transaction, on any number of shards. During an outage it serves its last state; see {@link
+ * #age}. It never evicts, because an evicted key would appear to be missing. After it exceeds a
+ * bound of its {@link CacheOptions}, or after a non-retryable error, every read throws that error.
  *
- * <p>Documents are decoded on each read, so callers never share a mutable object, and a document of
- * the wrong type fails only the reads that include it. With {@link CacheOptions#withValidation},
- * the cache ignores such a document instead.
+ * <p>Documents are decoded on each read, so callers never share a mutable object. A typed cache
+ * ignores a document that does not fit, so its key keeps the last valid value; see {@link
+ * CacheOptions#withOnInvalid}.
  *
  * @param <T> the type of the documents, or {@link Entry}
  */
@@ -52,7 +52,7 @@ public final class PrefixCache<T> implements AutoCloseable {
   private final Transport transport;
   private final String prefix;
   private final CacheOptions options;
-  private final Function<Entry, T> decoder;
+  private final Class<T> type;
   private final WatchStream source;
   private Contents latest = new Contents(); // differs from visible while a state is loading
   private Set<Entry> invalid = Set.of(); // among the changes that are being applied
@@ -62,15 +62,11 @@ public final class PrefixCache<T> implements AutoCloseable {
   private volatile boolean closed;
 
   private PrefixCache(
-      Transport transport,
-      Duration timeout,
-      String prefix,
-      CacheOptions options,
-      Function<Entry, T> decoder) {
+      Transport transport, Duration timeout, String prefix, CacheOptions options, Class<T> type) {
     this.transport = transport;
     this.prefix = prefix;
     this.options = options;
-    this.decoder = decoder;
+    this.type = type;
     this.source =
         WatchStream.open(
             transport,
@@ -79,12 +75,8 @@ public final class PrefixCache<T> implements AutoCloseable {
   }
 
   static <T> PendingResource<PrefixCache<T>> open(
-      Transport transport,
-      Duration timeout,
-      String prefix,
-      CacheOptions options,
-      Function<Entry, T> decoder) {
-    var cache = new PrefixCache<>(transport, timeout, prefix, options, decoder);
+      Transport transport, Duration timeout, String prefix, CacheOptions options, Class<T> type) {
+    var cache = new PrefixCache<>(transport, timeout, prefix, options, type);
     Future<?> timer =
         transport.schedule(
             () -> cache.serial.execute(() -> cache.timeOut(timeout)), timeout.toNanos());
@@ -106,7 +98,7 @@ public final class PrefixCache<T> implements AutoCloseable {
           "INVALID_KEY",
           "the key \"%s\" is outside the cached prefix \"%s\"".formatted(key, prefix));
     }
-    return Optional.ofNullable(entry).map(decoder);
+    return Optional.ofNullable(entry).map(this::decode);
   }
 
   /** Returns a copy of all entries, in the server's key order. */
@@ -121,7 +113,7 @@ public final class PrefixCache<T> implements AutoCloseable {
   /** Returns the decoded {@link #entries} by key, in the same order. */
   public Map<String, T> snapshot() {
     Map<String, T> documents = new LinkedHashMap<>();
-    entries().forEach(entry -> documents.put(entry.key(), decoder.apply(entry)));
+    entries().forEach(entry -> documents.put(entry.key(), decode(entry)));
     return Collections.unmodifiableMap(documents);
   }
 
@@ -146,6 +138,10 @@ public final class PrefixCache<T> implements AutoCloseable {
     source.close();
   }
 
+  private T decode(Entry entry) {
+    return type == Entry.class ? type.cast(entry) : entry.value(type);
+  }
+
   private <R> R read(Function<Map<String, Entry>, R> reader) {
     Contents contents = visible;
     if (closed || transport.isClosed()) {
@@ -165,30 +161,55 @@ public final class PrefixCache<T> implements AutoCloseable {
 
   /** Bypasses the client's executor, so that only its own listener can make the cache stale. */
   private void follow() {
-    continueAfter(source.next(), options.validation == null ? this::applyAll : this::validateAll);
+    boolean validates = type != Entry.class || options.validation.strictType() != null;
+    continueAfter(source.next(), validates ? this::validateAll : this::applyAll);
   }
 
-  /** Validates on the client's executor, because the codec and the callback may block. */
+  /** Leaves the network thread, because the codec and the callback may block. */
   private void validateAll(List<Change> changes) {
     continueAfter(
-        CompletableFuture.supplyAsync(() -> invalidEntries(changes), transport.executor()),
+        CompletableFuture.supplyAsync(() -> invalidEntries(changes), Threads.POOL)
+            .thenCompose(this::report),
         entries -> {
           invalid = entries;
           applyAll(changes);
         });
   }
 
-  private Set<Entry> invalidEntries(List<Change> changes) {
-    Set<Entry> entries = new HashSet<>();
+  private Map<Entry, DecodingException> invalidEntries(List<Change> changes) {
+    Map<Entry, DecodingException> errors = new LinkedHashMap<>();
     for (Entry entry : changes.stream().flatMap(change -> change.entry().stream()).toList()) {
       try {
-        entry.strictValue(options.validation.type());
+        if (options.validation.strictType() != null) {
+          entry.strictValue(options.validation.strictType());
+        }
+        decode(entry);
       } catch (DecodingException e) {
-        entries.add(entry);
-        call(entry.key(), () -> options.validation.onInvalid().accept(e));
+        errors.put(entry, e);
       }
     }
-    return entries;
+    return errors;
+  }
+
+  private CompletableFuture<Set<Entry>> report(Map<Entry, DecodingException> errors) {
+    if (errors.isEmpty()) {
+      return CompletableFuture.completedFuture(Set.of());
+    }
+
+    Consumer<DecodingException> onInvalid =
+        Objects.requireNonNullElse(options.validation.onInvalid(), this::warn);
+    return CompletableFuture.supplyAsync(
+        () -> {
+          errors.forEach((entry, error) -> call(entry.key(), () -> onInvalid.accept(error)));
+          return errors.keySet();
+        },
+        options.validation.onInvalid() == null ? Threads.POOL : transport.executor());
+  }
+
+  private void warn(DecodingException error) {
+    LOG.log(
+        System.Logger.Level.WARNING,
+        "the cache of \"%s\" ignores a value: %s".formatted(prefix, error.getMessage()));
   }
 
   private <R> void continueAfter(CompletableFuture<R> future, Consumer<R> action) {

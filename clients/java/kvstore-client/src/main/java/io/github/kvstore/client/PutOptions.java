@@ -88,7 +88,8 @@ public final class PutOptions {
 
   /**
    * Like {@link #withIfVersion}, but writes only if the key is as a get returned it: with the
-   * entry's version, or still missing.
+   * entry's version, or still missing. The put keeps the members that the entry's type does not
+   * know and the exact value of unchanged numbers, or fails with {@link InvalidArgumentException}.
    */
   public PutOptions withIfUnchanged(Optional<Entry> entry) {
     return new PutOptions(

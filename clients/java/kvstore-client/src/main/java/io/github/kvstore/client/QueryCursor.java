@@ -8,7 +8,7 @@ import java.util.Optional;
 import java.util.function.Function;
 
 /** The unread part of a query, which has at most {@code remaining} entries. */
-record QueryCursor(QueryRequest request, long remaining, Json json) implements PageCursor<Entry> {
+record QueryCursor(QueryRequest request, long remaining, Json json) implements ScanCursor<Entry> {
   static QueryCursor of(KeyRange range, QueryOptions options, Json json) {
     long limit = options.range.limit;
     return new QueryCursor(
@@ -16,9 +16,24 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
   }
 
   @Override
+  public QueryCursor withConsistency(Consistency consistency) {
+    return new QueryCursor(
+        request.toBuilder().setConsistency(consistency.toProto()).build(), remaining, json);
+  }
+
+  @Override
   public Call<?, ?, Page<Entry>> page(AsyncKvClient client) {
+    return page(client, limitedRequest());
+  }
+
+  @Override
+  public Call<?, ?, Page<Entry>> page(AsyncKvClient client, int size) {
+    return page(client, request.toBuilder().setLimit((int) Math.min(size, remaining)));
+  }
+
+  private Call<?, ?, Page<Entry>> page(AsyncKvClient client, QueryRequest.Builder limited) {
     return call(
-        limitedRequest(),
+        limited,
         response -> {
           List<Entry> entries = entriesOf(response);
           return new Page<>(entries, client, after(entries.size(), response.getNextPageToken()));

@@ -4,19 +4,20 @@ import io.github.kvstore.v1.QueryRequest;
 import java.util.List;
 import java.util.stream.Stream;
 
-/** Immutable options for a query: those of a range, membership tests and an order. */
+/** Immutable options for a query: those of a range, and an order. */
 public final class QueryOptions {
-  private static final QueryOptions DEFAULTS =
-      new QueryOptions(RangeOptions.defaults(), List.of(), QueryRequest.getDefaultInstance());
+  private static final QueryOptions DEFAULTS = of(RangeOptions.defaults());
 
   final RangeOptions range;
-  private final List<MembershipTest> membership;
   private final QueryRequest template; // the ordering, collations and index
 
-  private QueryOptions(RangeOptions range, List<MembershipTest> membership, QueryRequest template) {
+  private QueryOptions(RangeOptions range, QueryRequest template) {
     this.range = range;
-    this.membership = membership;
     this.template = template;
+  }
+
+  static QueryOptions of(RangeOptions range) {
+    return new QueryOptions(range, QueryRequest.getDefaultInstance());
   }
 
   /** Returns the default options. */
@@ -46,8 +47,7 @@ public final class QueryOptions {
 
   /** Adds membership tests that a document must pass. */
   public QueryOptions withMembership(MembershipTest... tests) {
-    return new QueryOptions(
-        range, Stream.concat(membership.stream(), Stream.of(tests)).toList(), template);
+    return with(range.withMembership(tests));
   }
 
   /**
@@ -76,9 +76,9 @@ public final class QueryOptions {
   }
 
   /**
-   * Adds JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An
-   * operand is such a string, or a value that the codec encodes as one, such as an {@code Instant}
-   * or an {@code OffsetDateTime}.
+   * Adds JSON Pointers whose RFC 3339 strings the ordering compares as instants, and that an index
+   * on {@link FieldExpressions#time} serves. Tests compare two times as instants without this
+   * option.
    */
   public QueryOptions withAsTime(String... pointers) {
     return with(template.toBuilder().addAllAsTime(checked(pointers)));
@@ -122,11 +122,11 @@ public final class QueryOptions {
   }
 
   private QueryOptions with(RangeOptions changed) {
-    return new QueryOptions(changed, membership, template);
+    return new QueryOptions(changed, template);
   }
 
   private QueryOptions with(QueryRequest.Builder changed) {
-    return new QueryOptions(range, membership, changed.build());
+    return new QueryOptions(range, changed.build());
   }
 
   private static List<String> checked(String... pointers) {
@@ -146,7 +146,7 @@ public final class QueryOptions {
             .addAllFilter(FieldTest.toProto(range.filter, json))
             .addAllFields(range.fields);
 
-    membership.forEach(test -> request.addMembership(test.toProto(json)));
+    range.membership.forEach(test -> request.addMembership(test.toProto(json)));
     if (range.pageSize != 0) {
       request.setLimit(range.pageSize);
     }

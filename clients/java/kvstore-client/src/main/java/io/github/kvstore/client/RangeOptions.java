@@ -8,7 +8,8 @@ import java.util.stream.Stream;
 /** Immutable options for reading a range. */
 public final class RangeOptions {
   private static final RangeOptions DEFAULTS =
-      new RangeOptions(0, 0, false, false, Consistency.LINEARIZABLE, List.of(), List.of());
+      new RangeOptions(
+          0, 0, false, false, Consistency.LINEARIZABLE, List.of(), List.of(), List.of());
 
   final long limit; // 0 if unset
   final int pageSize; // 0 if unset
@@ -16,6 +17,7 @@ public final class RangeOptions {
   final boolean keysOnly;
   final Consistency consistency;
   final List<FieldTest> filter;
+  final List<MembershipTest> membership;
   final List<String> fields;
 
   private RangeOptions(
@@ -25,6 +27,7 @@ public final class RangeOptions {
       boolean keysOnly,
       Consistency consistency,
       List<FieldTest> filter,
+      List<MembershipTest> membership,
       List<String> fields) {
     this.limit = limit;
     this.pageSize = pageSize;
@@ -32,6 +35,7 @@ public final class RangeOptions {
     this.keysOnly = keysOnly;
     this.consistency = consistency;
     this.filter = filter;
+    this.membership = membership;
     this.fields = fields;
   }
 
@@ -53,7 +57,14 @@ public final class RangeOptions {
   /** Returns at most this many items in total. */
   public RangeOptions withLimit(long limit) {
     return new RangeOptions(
-        Checks.limit("the limit", limit), pageSize, reverse, keysOnly, consistency, filter, fields);
+        Checks.limit("the limit", limit),
+        pageSize,
+        reverse,
+        keysOnly,
+        consistency,
+        filter,
+        membership,
+        fields);
   }
 
   /** Fetches at most this many items per call. By default, the server chooses. */
@@ -65,17 +76,20 @@ public final class RangeOptions {
         keysOnly,
         consistency,
         filter,
+        membership,
         fields);
   }
 
   /** Returns keys in descending order. */
   public RangeOptions withReverse() {
-    return new RangeOptions(limit, pageSize, true, keysOnly, consistency, filter, fields);
+    return new RangeOptions(
+        limit, pageSize, true, keysOnly, consistency, filter, membership, fields);
   }
 
   /** Omits the values. */
   public RangeOptions withKeysOnly() {
-    return new RangeOptions(limit, pageSize, reverse, true, consistency, filter, fields);
+    return new RangeOptions(
+        limit, pageSize, reverse, true, consistency, filter, membership, fields);
   }
 
   /** Sets the consistency level. The default is linearizable. */
@@ -87,6 +101,7 @@ public final class RangeOptions {
         keysOnly,
         Objects.requireNonNull(consistency, "consistency"),
         filter,
+        membership,
         fields);
   }
 
@@ -99,7 +114,14 @@ public final class RangeOptions {
         keysOnly,
         consistency,
         Stream.concat(filter.stream(), Stream.of(tests)).toList(),
+        membership,
         fields);
+  }
+
+  /** Adds membership tests that a document must pass. They do not apply to folder listings. */
+  public RangeOptions withMembership(MembershipTest... tests) {
+    List<MembershipTest> all = Stream.concat(membership.stream(), Stream.of(tests)).toList();
+    return new RangeOptions(limit, pageSize, reverse, keysOnly, consistency, filter, all, fields);
   }
 
   /** Replaces each value with an object that maps these JSON Pointers to their parts. */
@@ -111,6 +133,7 @@ public final class RangeOptions {
         keysOnly,
         consistency,
         filter,
+        membership,
         Stream.concat(fields.stream(), Stream.of(pointers).map(Checks::pointer)).toList());
   }
 

@@ -15,7 +15,7 @@ import java.util.stream.Stream;
 /** The unread part of a paged range, which has at most {@code remaining} items. */
 record RangeQuery<T>(
     RangeRequest request, long remaining, Function<RangeResponse, Stream<T>> itemsOf)
-    implements PageCursor<T> {
+    implements ScanCursor<T> {
   // String.compareTo differs from the server's order for supplementary characters.
   private static final Comparator<FolderItem> KEY_ORDER =
       Comparator.comparing(item -> item.name().getBytes(UTF_8), Arrays::compareUnsigned);
@@ -31,6 +31,10 @@ record RangeQuery<T>(
       KeyRange range, String delimiter, RangeOptions options, Json json) {
     if (Checks.text("INVALID_KEY", "the delimiter", delimiter).isEmpty()) {
       throw Errors.invalid("INVALID_OPTION", "the delimiter is empty; use range to list all keys");
+    }
+    if (!options.membership.isEmpty()) {
+      throw Errors.invalid(
+          "INVALID_OPTION", "membership tests do not apply to listFolder; use range");
     }
     return of(
         options.toRequest(range, json).setDelimiter(delimiter),
@@ -56,7 +60,8 @@ record RangeQuery<T>(
         request.build(), options.limit == 0 ? Long.MAX_VALUE : options.limit, itemsOf);
   }
 
-  RangeQuery<T> withConsistency(Consistency consistency) {
+  @Override
+  public RangeQuery<T> withConsistency(Consistency consistency) {
     return new RangeQuery<>(
         request.toBuilder().setConsistency(consistency.toProto()).build(), remaining, itemsOf);
   }
@@ -66,8 +71,8 @@ record RangeQuery<T>(
     return page(client, request.toBuilder());
   }
 
-  /** Like {@link #page(AsyncKvClient)}, with a size that applies only to this page. */
-  Call<?, ?, Page<T>> page(AsyncKvClient client, int size) {
+  @Override
+  public Call<?, ?, Page<T>> page(AsyncKvClient client, int size) {
     return page(client, request.toBuilder().setLimit(size));
   }
 

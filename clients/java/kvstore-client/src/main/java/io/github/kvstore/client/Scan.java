@@ -23,7 +23,7 @@ final class Scan implements AutoCloseable {
   private final LongSupplier clock;
   private final OptionalLong deadline; // for the whole scan
   private final Queue<Entry> buffered = new ArrayDeque<>();
-  private RangeQuery<Entry> unread; // null after the last page
+  private ScanCursor<Entry> unread; // null after the last page
   private Consistency consistency;
   private long lastPageAt;
   private volatile Future<?> lastCall;
@@ -48,7 +48,7 @@ final class Scan implements AutoCloseable {
     this.clock = clock;
     this.deadline =
         total == null ? OptionalLong.empty() : OptionalLong.of(clock.getAsLong() + total.toNanos());
-    this.unread = RangeQuery.entries(range, options, transport.json());
+    this.unread = ScanCursor.of(range, options, transport.json());
     this.consistency = options.consistency;
   }
 
@@ -131,7 +131,7 @@ final class Scan implements AutoCloseable {
       return;
     }
     buffered.addAll(page.items());
-    unread = (RangeQuery<Entry>) page.rest;
+    unread = (ScanCursor<Entry>) page.rest;
     lastPageAt = clock.getAsLong();
   }
 

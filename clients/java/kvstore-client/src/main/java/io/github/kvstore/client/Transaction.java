@@ -1,14 +1,16 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.v1.AddOperation;
 import io.github.kvstore.v1.Item;
 import io.github.kvstore.v1.KvServiceGrpc;
 import io.github.kvstore.v1.Operation;
 import io.github.kvstore.v1.PutOperation;
 import io.github.kvstore.v1.TxnRequest;
 import io.github.kvstore.v1.TxnResponse;
-import io.grpc.Status.Code;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
@@ -38,7 +40,8 @@ public final class Transaction {
   // Guards the fields below. After the end, only the function's thread uses the reads and writes.
   private final Object lock = new Object();
   private final Map<String, Optional<Entry>> reads = new LinkedHashMap<>();
-  private final Map<String, Operation> writes = new LinkedHashMap<>();
+  private final WriteBuffer writes = new WriteBuffer();
+  private final Map<String, Entry> updateBases = new HashMap<>(); // what a put is merged into
   private KvException failure; // Fails the transaction even if the function catches it.
   private String comment; // null if unset
   private int pendingCalls;
@@ -62,14 +65,30 @@ public final class Transaction {
     return get(key).map(entry -> entry.value(type));
   }
 
-  /** Stores a value as JSON on commit. */
+  /**
+   * Stores a value as JSON on commit. If the function has read the key, the put keeps the members
+   * that the read's type does not know; see {@link PutOptions#withIfUnchanged}. To replace the
+   * document, delete the key first.
+   */
   public void put(String key, Object value) {
     put(key, value, PutOptions.defaults());
   }
 
   /** Like {@link #put(String, Object)}, with options. */
   public void put(String key, Object value, PutOptions options) {
-    write(key, () -> Op.put(key, value, options));
+    if (value instanceof JsonText text) {
+      putText(key, text.text(), options);
+      return;
+    }
+
+    track(() -> {
+      Entry base;
+      synchronized (lock) {
+        base = updateBases.get(key);
+      }
+      String text = Update.encode(transport.json(), base, value);
+      return buffer(key, Op.putText(key, text, options), /* isUpdate= */ true);
+    });
   }
 
   /** Stores JSON text on commit. */
@@ -97,6 +116,28 @@ public final class Transaction {
     write(key, () -> Op.delete(key));
   }
 
+  /**
+   * Adds to a 64-bit integer on commit. A missing key counts as 0. An add reads nothing, so adds to
+   * a busy key do not conflict. It cannot follow a put or delete of the key, and a get cannot
+   * follow it.
+   */
+  public void add(String key, long amount) {
+    add(key, amount, AddOptions.defaults());
+  }
+
+  /** Like {@link #add(String, long)}, with options. Several adds may change one document. */
+  public void add(String key, long amount, AddOptions options) {
+    track(() -> {
+      AddOperation add = Op.add(key, amount, options).toProto(transport.json()).getAdd();
+
+      synchronized (lock) {
+        checkOpen();
+        writes.add(add);
+        return add;
+      }
+    });
+  }
+
   /** Sets the comment of the transaction's writes; see {@link PutOptions#withComment}. */
   public void setComment(String comment) {
     String checked = track(() -> Checks.comment(comment));
@@ -107,12 +148,15 @@ public final class Transaction {
     }
   }
 
+  /** Runs a function until it commits. The guard is the lock that must be held, or null. */
   static <T> T run(
       Transport transport,
       Duration timeout,
+      KvLock guard,
       Function<Transaction, T> function,
       BooleanSupplier cancelled) {
     long deadline = System.nanoTime() + timeout.toNanos();
+    var conflicts = new Conflicts();
     for (long window = FIRST_BACKOFF; ; window = Math.min(2 * window, MAX_BACKOFF)) {
       var transaction = new Transaction(transport, deadline);
       T result = null;
@@ -128,11 +172,10 @@ public final class Transaction {
       }
 
       if (transaction.failure != null) {
-        throw thrown != null ? thrown : transaction.failure;
+        boolean isOwnError = thrown != null && !thrown.equals(transaction.failure);
+        throw isOwnError ? thrown : conflicts.explain(transaction.failure);
       }
-      if (thrown != null) {
-        transaction.writes.clear();
-      } else if (unfinished) {
+      if (thrown == null && unfinished) {
         throw new IllegalStateException(
             "the transaction function returned before its work had finished, so nothing was written;"
                 + " join its futures and threads inside the function");
@@ -141,13 +184,14 @@ public final class Transaction {
       if (cancelled.getAsBoolean()) {
         throw new CancellationException();
       }
-      if (transaction.commit()) {
+      List<Operation> operations = thrown == null ? transaction.writes.operations() : List.of();
+      if (transaction.commit(operations, guard, conflicts)) {
         if (thrown != null) {
           throw thrown;
         }
         return result;
       }
-      backOff(window, deadline);
+      backOff(window, deadline, conflicts);
     }
   }
 
@@ -170,14 +214,10 @@ public final class Transaction {
     return result instanceof Future<?> future && !future.isDone();
   }
 
-  private static void backOff(long window, long deadline) {
+  private static void backOff(long window, long deadline, Conflicts conflicts) {
     long delay = ThreadLocalRandom.current().nextLong(window);
     if (deadline - System.nanoTime() <= delay) {
-      throw new VersionMismatchException(
-          Code.ABORTED,
-          "VERSION_MISMATCH",
-          "the transaction kept conflicting until its deadline; nothing was written",
-          Map.of());
+      throw conflicts.giveUp();
     }
     try {
       TimeUnit.NANOSECONDS.sleep(delay);
@@ -187,15 +227,13 @@ public final class Transaction {
   }
 
   /** Returns false on a conflict. */
-  private boolean commit() {
-    if (writes.isEmpty() && reads.size() < 2) {
+  private boolean commit(List<Operation> operations, KvLock guard, Conflicts conflicts) {
+    if (guard == null && operations.isEmpty() && reads.size() < 2) {
       return true; // A single read is consistent without validation.
     }
     var request =
-        TxnRequest.newBuilder()
-            .addAllOperations(writes.values())
-            .setRequestId(Checks.requestId(null));
-    if (comment != null && !writes.isEmpty()) {
+        TxnRequest.newBuilder().addAllOperations(operations).setRequestId(Checks.requestId(null));
+    if (comment != null && !operations.isEmpty()) {
       request.setComment(comment);
     }
     reads.forEach((key, entry) ->
@@ -203,8 +241,23 @@ public final class Transaction {
             .addConditionsBuilder()
             .setKey(key)
             .setVersion(entry.map(Entry::version).orElse(0L)));
-    return execute(
-        Call.of(KvServiceGrpc.getTxnMethod(), request.build(), TxnResponse::getSucceeded));
+    if (guard != null) {
+      request.addConditions(guard.guard().toProto(transport.json()));
+    }
+
+    TxnResponse response;
+    try {
+      response = execute(Call.of(KvServiceGrpc.getTxnMethod(), request.build(), it -> it));
+    } catch (KvException e) {
+      throw conflicts.explain(e);
+    }
+    for (int index : response.getFailedConditionsList()) {
+      if (guard != null && index == reads.size()) {
+        throw Errors.lockLost(guard.name(), "nothing was written");
+      }
+      conflicts.add(request.getConditions(index).getKey());
+    }
+    return response.getSucceeded();
   }
 
   private Optional<Entry> read(String key) {
@@ -212,7 +265,9 @@ public final class Transaction {
       checkOpen();
       Operation written = writes.get(key);
       if (written != null) {
-        return written.hasPut() ? Optional.of(entryOf(written.getPut())) : Optional.empty();
+        return written.hasPut()
+            ? Optional.of(updateBases.compute(key, (_, base) -> entryOf(written.getPut(), base)))
+            : Optional.empty();
       }
       if (reads.containsKey(key)) {
         return reads.get(key);
@@ -225,19 +280,27 @@ public final class Transaction {
     synchronized (lock) {
       checkOpen();
       // Concurrent readers of a key must all see the version that the commit validates.
-      return reads.computeIfAbsent(key, _ -> fetched);
+      Optional<Entry> entry = reads.computeIfAbsent(key, _ -> fetched);
+      entry.ifPresent(found -> updateBases.putIfAbsent(key, found));
+      return entry;
     }
   }
 
   private void write(String key, Supplier<Op> op) {
-    track(() -> {
-      Operation encoded = op.get().toProto(transport.json());
+    track(() -> buffer(key, op.get(), /* isUpdate= */ false));
+  }
 
-      synchronized (lock) {
-        checkOpen();
-        return writes.merge(key, encoded, Transaction::overwrite);
+  private Operation buffer(String key, Op op, boolean isUpdate) {
+    Operation encoded = op.toProto(transport.json());
+
+    synchronized (lock) {
+      checkOpen();
+      writes.replace(key, encoded);
+      if (!isUpdate) {
+        updateBases.remove(key);
       }
-    });
+      return encoded;
+    }
   }
 
   /** Counts a call as pending while it runs, and records its failure. */
@@ -264,25 +327,8 @@ public final class Transaction {
     }
   }
 
-  /** Only a key's last write is sent, so "keep the TTL" must inherit from the earlier write. */
-  private static Operation overwrite(Operation earlier, Operation later) {
-    PutOperation put = later.getPut();
-    if (!put.getKeepTtl() || put.hasTtl() || put.hasLease()) {
-      return later;
-    }
-    if (!earlier.hasPut()) {
-      String message =
-          "cannot keep the TTL of \"%s\", because the transaction has deleted the key"
-              .formatted(put.getKey());
-      throw new KeyNotFoundException(Code.NOT_FOUND, "KEY_NOT_FOUND", message, Map.of());
-    }
-    return Operation.newBuilder()
-        .setPut(
-            earlier.getPut().toBuilder().mergeFrom(put).setKeepTtl(earlier.getPut().getKeepTtl()))
-        .build();
-  }
-
-  private Entry entryOf(PutOperation put) {
+  /** The entry inherits the types of the one that the put has updated, which may be null. */
+  private Entry entryOf(PutOperation put, Entry base) {
     var item = Item.newBuilder().setKey(put.getKey());
     if (put.hasRaw()) {
       item.setRaw(put.getRaw());
@@ -295,7 +341,7 @@ public final class Transaction {
     if (put.hasLease()) {
       item.setLease(put.getLease());
     }
-    return new Entry(item.build(), transport.json());
+    return new Entry(item.build(), transport.json(), base == null ? List.of() : base.readTypes());
   }
 
   private <T> T execute(Call<?, ?, T> call) {

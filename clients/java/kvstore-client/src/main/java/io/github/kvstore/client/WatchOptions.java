@@ -7,16 +7,19 @@ import java.util.stream.Stream;
 /** Immutable options for a watch, which covers the union of its keys, prefixes and range. */
 public final class WatchOptions {
   private static final WatchOptions ALL =
-      new WatchOptions(WatchRequest.getDefaultInstance(), List.of(), false);
+      new WatchOptions(WatchRequest.getDefaultInstance(), List.of(), false, null);
 
   private final WatchRequest request;
   private final List<FieldTest> filter;
   final boolean progress;
+  private final String resume; // null if unset
 
-  private WatchOptions(WatchRequest request, List<FieldTest> filter, boolean progress) {
+  private WatchOptions(
+      WatchRequest request, List<FieldTest> filter, boolean progress, String resume) {
     this.request = request;
     this.filter = filter;
     this.progress = progress;
+    this.resume = resume;
   }
 
   /** Watches all keys, unless keys, prefixes or a range are added. */
@@ -59,6 +62,20 @@ public final class WatchOptions {
     return with(request.toBuilder().setToken(Checks.text("INVALID_TOKEN", "the token", token)));
   }
 
+  /**
+   * Continues after a saved {@link Change#token}, or starts with the state if the token is null or
+   * empty. Excludes {@link #withToken} and {@link #withState}.
+   */
+  public WatchOptions withResume(String saved) {
+    String token = saved == null ? "" : Checks.text("INVALID_TOKEN", "the token", saved);
+    return new WatchOptions(request, filter, progress, token);
+  }
+
+  /** Lines the watch up behind the other waiters for a lock. */
+  WatchOptions withQueued() {
+    return with(request.toBuilder().setQueued(true));
+  }
+
   /** Omits the values. */
   public WatchOptions withKeysOnly() {
     return with(request.toBuilder().setKeysOnly(true));
@@ -69,13 +86,13 @@ public final class WatchOptions {
    * state.
    */
   public WatchOptions withProgress() {
-    return new WatchOptions(request, filter, true);
+    return new WatchOptions(request, filter, true, resume);
   }
 
   /** Adds tests that a document must pass. Other puts arrive as {@link Change.Kind#UNMATCHED}. */
   public WatchOptions withFilter(FieldTest... tests) {
     return new WatchOptions(
-        request, Stream.concat(filter.stream(), Stream.of(tests)).toList(), progress);
+        request, Stream.concat(filter.stream(), Stream.of(tests)).toList(), progress, resume);
   }
 
   /** Replaces each value with an object that maps these JSON Pointers to their parts. */
@@ -85,13 +102,17 @@ public final class WatchOptions {
   }
 
   WatchRequest toRequest(Json json) {
-    return request.toBuilder()
-        .addAllFilter(FieldTest.toProto(filter, json))
-        .setHeartbeats(true)
-        .build();
+    var builder = request.toBuilder();
+    if (resume != null) {
+      if (request.getState() || !request.getToken().isEmpty()) {
+        throw Errors.invalid("INVALID_OPTION", "withResume excludes withToken and withState");
+      }
+      builder.setToken(resume).setState(resume.isEmpty());
+    }
+    return builder.addAllFilter(FieldTest.toProto(filter, json)).setHeartbeats(true).build();
   }
 
   private WatchOptions with(WatchRequest.Builder changed) {
-    return new WatchOptions(changed.build(), filter, progress);
+    return new WatchOptions(changed.build(), filter, progress, resume);
   }
 }

@@ -1,7 +1,11 @@
 package io.github.kvstore.client;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.google.protobuf.Any;
+import com.google.rpc.ErrorInfo;
+import io.github.kvstore.v1.EventKind;
 import io.github.kvstore.v1.PutResponse;
 import io.github.kvstore.v1.RenewLeasesResponse;
 import io.grpc.Status.Code;
@@ -129,6 +133,43 @@ class LockTest extends ScriptedCluster {
     assertThat(lock.get().token()).isEqualTo(9);
     watch.cancelled().get();
     assertThat(first.revoked).isEmpty();
+  }
+
+  @Test
+  void waiterKeepsOneQueuedWatchAndSkipsStaleReleases() throws Exception {
+    var lock = client.async().lock("l", OPTIONS);
+    var info =
+        ErrorInfo.newBuilder()
+            .setDomain("kvstore")
+            .setReason("VERSION_MISMATCH")
+            .putMetadata("actual", "7");
+    rejectPut();
+    var watch = first.watches.take().send(message("t"));
+    assertThat(watch.request().getQueued()).isTrue();
+    first
+        .puts
+        .take()
+        .out()
+        .onError(FakeNode.error(Code.ABORTED, "VERSION_MISMATCH", Any.pack(info.build())));
+
+    // A put for the stale release would get no response, so the waiter would not see its own key.
+    var own = put("l", 9).toBuilder();
+    own.getItemBuilder().setLease(1);
+    watch
+        .send(message("t", event(EventKind.EVENT_KIND_DELETED, "l", 6)))
+        .send(message("t", own.build()));
+    assertThat(lock.get().token()).isEqualTo(9);
+    assertThat(first.puts.queue).isEmpty();
+    watch.cancelled().get();
+  }
+
+  @Test
+  void failedDeleteLeavesTheDecisionToTheLease() throws Exception {
+    acquire(OPTIONS).close(); // The node does not implement Delete.
+
+    KvLock lock = acquire(OPTIONS);
+    lock.lease().close();
+    assertThatThrownBy(lock::close).isInstanceOf(LockLostException.class);
   }
 
   @Test

@@ -102,7 +102,7 @@ class LossyValuesTest {
       }
 
       assertThatThrownBy(() -> json.encode(Map.of("account", funded(new Annotated()))))
-          .hasMessageContainingAll("[balance]", "[\"account\"]", "add getters");
+          .hasMessageContainingAll("balance", "[\"account\"]", "add getters");
     }
   }
 

@@ -1,6 +1,7 @@
 package io.github.kvstore.client;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.time.Duration;
 import java.util.ArrayList;
@@ -182,6 +183,83 @@ class StreamsNodeTest {
       evicted.release();
       assertThat(client.get(key).map(Entry::version)).contains(successor.token());
     }
+  }
+
+  @Test
+  void lostLockFailsItsTransactionsAndItsBlock() {
+    KvLock lock = client.lock(key);
+    lock.transactWithoutResult(tx -> {
+      tx.add(prefix + "b", 1, AddOptions.pointer("/x"));
+      tx.add(prefix + "b", 2, AddOptions.pointer("/y"));
+    });
+    client.revokeLease(lock.lease().id());
+
+    List<Runnable> uses =
+        List.of(
+            () -> lock.transactWithoutResult(tx -> tx.delete(prefix + "b")),
+            () -> lock.transact(tx -> tx.get(prefix + "b")),
+            lock::close);
+    for (Runnable use : uses) {
+      assertThatThrownBy(use::run)
+          .isInstanceOf(LockLostException.class)
+          .hasFieldOrPropertyWithValue("metadata", Map.of("key", key));
+    }
+    assertThat(client.get(prefix + "b", Object.class)).contains(Map.of("x", 1, "y", 2));
+  }
+
+  @Test
+  void releasedLockAndLostLeadershipEndTheirBlocksNormally() {
+    try (KvLock lock = client.lock(key)) {
+      client.delete(key);
+      lock.release();
+    }
+    try (Leadership leadership = client.election(key).campaign(1)) {
+      client.revokeLease(leadership.lease().id());
+    }
+  }
+
+  @Test
+  void resumeStartsWithTheStateOrContinuesAfterItsToken() throws Exception {
+    client.put(key, 1);
+    var options = WatchOptions.key(key).withProgress();
+    String saved;
+    try (var watch = client.watch(options.withResume(null))) {
+      assertThat(watch.take().value(Integer.class)).contains(1);
+      saved = watch.take().token();
+    }
+
+    client.put(key, 2);
+    client.put(key, 3);
+    try (var watch = client.watch(WatchOptions.key(key).withResume(saved))) {
+      assertThat(
+              watch.stream()
+                  .map(change -> change.value(Integer.class).orElseThrow())
+                  .filter(n -> n > 1)
+                  .findFirst())
+          .contains(2);
+    }
+    assertThatThrownBy(() -> client.watch(options.withResume(saved).withState()))
+        .isInstanceOf(InvalidArgumentException.class);
+  }
+
+  @Test
+  void rangesScansAndCountsTestMembership() {
+    for (int first = 0; first < 2_400; first += 600) {
+      client.batchPut(
+          IntStream.range(first, first + 600)
+              .boxed()
+              .collect(Collectors.toMap(n -> prefix + n, n -> List.of(n % 2))));
+    }
+    KeyRange all = KeyRange.prefix(prefix);
+    var odd = MembershipTest.contains("", 1);
+    var options = RangeOptions.defaults().withMembership(odd);
+
+    assertThat(client.scan(all, options).map(Entry::key).toList())
+        .hasSize(1_200)
+        .isEqualTo(client.range(all, options).map(Entry::key).toList());
+    assertThat(client.count(all, CountOptions.defaults().withMembership(odd))).isEqualTo(1_200);
+    assertThatThrownBy(() -> client.listFolder(all, "/", options))
+        .isInstanceOf(InvalidArgumentException.class);
   }
 
   @Test

@@ -11,6 +11,7 @@ import io.grpc.stub.StreamObserver;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -22,13 +23,18 @@ import org.junit.jupiter.api.Test;
 class TransactTest extends FakeNodeFixture {
   private final List<TxnRequest> commits = new CopyOnWriteArrayList<>();
   private final AtomicInteger conflicts = new AtomicInteger();
+  private volatile boolean freezeAfterCommit;
   private final ScriptedService store =
       new ScriptedService() {
         @Override
         public void txn(TxnRequest request, StreamObserver<TxnResponse> out) {
           commits.add(request);
-          respond(
-              out, TxnResponse.newBuilder().setSucceeded(conflicts.getAndDecrement() <= 0).build());
+          var response = TxnResponse.newBuilder().setSucceeded(conflicts.getAndDecrement() <= 0);
+          if (!response.getSucceeded() && request.getConditionsCount() > 0) {
+            response.addFailedConditions(request.getConditionsCount() - 1);
+          }
+          frozen = freezeAfterCommit;
+          FakeNode.respond(out, response.build());
         }
       };
   private final KvClient client = connect(serve(store));
@@ -97,6 +103,71 @@ class TransactTest extends FakeNodeFixture {
             }))
         .isInstanceOf(KeyNotFoundException.class);
     assertThat(commits).isEmpty();
+  }
+
+  @Test
+  void timeoutAfterAConflictNamesTheContendedKey() {
+    client.get("a");
+    conflicts.set(1);
+    freezeAfterCommit = true;
+    Consumer<Transaction> function =
+        tx -> {
+          tx.get("quiet");
+          tx.get("hot");
+          tx.put("hot", 1);
+        };
+
+    assertThatThrownBy(
+            () -> client.withTimeout(Duration.ofSeconds(3)).transactWithoutResult(function))
+        .isInstanceOf(VersionMismatchException.class)
+        .hasMessageContaining("on [hot]")
+        .hasFieldOrPropertyWithValue("metadata", Map.of("key", "hot"));
+  }
+
+  @Test
+  void addsAreSummedAndReplacedByALaterWrite() {
+    client.transactWithoutResult(tx -> {
+      tx.add("a", 1);
+      tx.add("a", 2);
+      tx.add("b", 4, AddOptions.pointer("/x"));
+      tx.add("b", 5, AddOptions.pointer("/y"));
+      tx.add("c", 6);
+      tx.delete("c");
+    });
+
+    assertThat(commits.getFirst().getConditionsList()).isEmpty();
+    assertThat(commits.getFirst().getOperationsList())
+        .extracting(op -> op.getAdd().getKey() + op.getAdd().getPointer() + op.getAdd().getBy())
+        .containsExactly("0", "a3", "b/x4", "b/y5");
+  }
+
+  @Test
+  void addExcludesALaterGetAndAnEarlierWrite() {
+    Consumer<Transaction> add = tx -> tx.add("a", Long.MAX_VALUE);
+    Consumer<Transaction> put = tx -> tx.put("a", 1);
+    for (var function :
+        List.of(add.andThen(tx -> tx.get("a")), put.andThen(add), add.andThen(add))) {
+      assertThatThrownBy(() -> client.transactWithoutResult(function))
+          .isInstanceOf(InvalidArgumentException.class);
+    }
+    assertThat(commits).isEmpty();
+  }
+
+  @Test
+  void putsKeepUnknownMembersUntilTheKeyIsReplaced() {
+    record Counter(int n) {}
+
+    store.value = "{\"n\":1,\"x\":2}";
+    Consumer<Transaction> increment =
+        tx -> tx.put("a", new Counter(tx.get("a", Counter.class).orElseThrow().n() + 1));
+    Consumer<Transaction> reset = tx -> tx.put("a", new Counter(0));
+    client.transactWithoutResult(increment.andThen(increment));
+    client.transactWithoutResult(increment.andThen(tx -> tx.get("a")).andThen(reset));
+    client.transactWithoutResult(increment.andThen(tx -> tx.delete("a")).andThen(reset));
+
+    assertThat(commits)
+        .extracting(txn -> txn.getOperations(0).getPut().getValue())
+        .containsExactly("{\"n\":3,\"x\":2}", "{\"n\":0,\"x\":2}", "{\"n\":0}");
   }
 
   @Test

@@ -1,13 +1,16 @@
 package io.github.kvstore.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.PropertyNamingStrategies;
+import com.fasterxml.jackson.databind.SerializationFeature;
 import io.github.kvstore.client.AsyncKvClient;
 import io.github.kvstore.client.KvClient;
 import java.nio.file.Path;
+import java.time.Instant;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -20,6 +23,7 @@ import org.springframework.cache.annotation.EnableCaching;
 import org.springframework.cache.support.NoOpCacheManager;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
+import org.springframework.http.converter.json.Jackson2ObjectMapperBuilder;
 import org.springframework.session.MapSessionRepository;
 import tools.jackson.databind.json.JsonMapper;
 
@@ -210,6 +214,27 @@ class AutoConfigurationTest {
         .run(context ->
             assertThat(context.getBean(KvClient.class).codec().encode(new Person("Ada")))
                 .contains("first-name"));
+  }
+
+  @Test
+  void applicationsMapperIsExact() {
+    String document = "[0.12345678901234567890123,1.5]";
+    for (var withMapper :
+        List.of(
+            runner.withBean(
+                ObjectMapper.class,
+                () ->
+                    Jackson2ObjectMapperBuilder.json()
+                        .featuresToDisable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
+                        .build()),
+            runner.withBean(JsonMapper.class, () -> new JsonMapper()))) {
+      withMapper.run(context -> {
+        var codec = context.getBean(KvClient.class).codec();
+        assertThatThrownBy(() -> codec.decode("19.99", int.class)).hasMessageContaining("19.99");
+        assertThat(codec.encode(codec.decode(document, Object.class))).isEqualTo(document);
+        assertThat(codec.encode(Instant.EPOCH)).isEqualTo("\"1970-01-01T00:00:00Z\"");
+      });
+    }
   }
 
   @Test
