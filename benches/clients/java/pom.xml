@@ -34,6 +34,11 @@
           <artifactId>kvstore-client</artifactId>
           <version>${project.version}</version>
         </dependency>
+        <dependency>
+          <groupId>io.lettuce</groupId>
+          <artifactId>lettuce-core</artifactId>
+          <version>7.9.0.RELEASE</version>
+        </dependency>
       </dependencies>
       <build>
         <directory>target/lint</directory>
