@@ -131,21 +131,21 @@ async function measureGetAndPut(size, value, calls) {
 async function measureUpdate(work, value) {
   const key = prefix + work;
   await store(new Map([[key, JSON.stringify(value)]]));
-  const revision = await measure(work, 300, (side) => side.update(key));
+  const revision = await measure(work, 200, (side) => side.update(key));
   assert.deepEqual((await kv.get(key)).json(), { ...value, revision });
   assert.equal((await baseline.get(key)).revision, revision);
 }
 
-await measureGetAndPut("30 KB", order(LINES), 500);
+await measureGetAndPut("30 KB", order(LINES), 400);
 await measureUpdate("update 30 KB", order(LINES));
 await measureUpdate("update 30 KB with unknown members", order(LINES, { origin: "web" }));
-await measureGetAndPut("300 KB", order(10 * LINES), 50);
+await measureGetAndPut("300 KB", order(10 * LINES), 40);
 
 const small = rangeKeys.map(() => order(1));
 for (const [index, page] of pages.entries()) {
   await store(new Map(page.map((key, offset) => [key, JSON.stringify(small[index * PAGE_KEYS + offset])])));
 }
-await measure("range of 20,000", 2, (side) => side.range());
+await measure("range of 20,000", 1, (side) => side.range());
 assert.deepEqual([await ours.range(), await baseline.range()], [small, small]);
 
 kv.close();

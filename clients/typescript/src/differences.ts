@@ -31,6 +31,11 @@ export class Differences {
     return this.drops || this.reshapes || this.converts;
   }
 
+  /** True if the output equals the data, apart from members that it lacks. */
+  get isSubset(): boolean {
+    return !this.reshapes && !this.converts && this.additions.length === 0;
+  }
+
   #compare(data: unknown, output: unknown): void {
     if (typeof data !== "object" || data === null) {
       this.converts ||= data !== output;

@@ -11,6 +11,8 @@ export interface Reader {
 export interface LastRead {
   /** The schema through which an update must merge, or `undefined` if there is nothing to keep. */
   readonly reader: Reader | undefined;
+  /** The stored data and the part of it that the schema has returned, if the read has kept them for an update. */
+  readonly stripped?: { readonly stored: unknown; readonly base: unknown };
 }
 
 /** A typed read whose value has everything that is stored. */

@@ -9,10 +9,21 @@ export class MergeConflict {
 }
 
 /**
- * Applies the differences between `base` and `next` to `stored`, or throws a `MergeConflict`. `base` is what the
+ * Applies the differences between `base` and `next` to `stored`, or returns a `MergeConflict`. `base` is what the
  * application's schema knows of `stored`. All three are JSON data, and the result shares parts with them.
  */
 export function merge(stored: unknown, base: unknown, next: unknown): unknown {
+  try {
+    return mergeValues(stored, base, next);
+  } catch (thrown) {
+    if (thrown instanceof MergeConflict) {
+      return thrown;
+    }
+    throw thrown;
+  }
+}
+
+function mergeValues(stored: unknown, base: unknown, next: unknown): unknown {
   if (isMembers(stored) && isMembers(base) && isMembers(next)) {
     return mergeMembers(stored, base, next);
   }
@@ -24,7 +35,7 @@ export function merge(stored: unknown, base: unknown, next: unknown): unknown {
 
 function mergePart(name: string | number, stored: unknown, base: unknown, next: unknown): unknown {
   try {
-    return merge(stored, base, next);
+    return mergeValues(stored, base, next);
   } catch (thrown) {
     if (thrown instanceof MergeConflict) {
       thrown.path.unshift(name);

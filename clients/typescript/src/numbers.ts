@@ -4,9 +4,9 @@ const JSON_NUMBER = /^-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][-+]?\d+)?$/;
 
 /**
  * Skips strings, punctuation and the numbers that any double holds: those of up to 15 digits without an exponent. It
- * then captures the next number, if there is one. The repetition is bounded, because each needs backtracking stack.
+ * then captures the next number, if there is one. Repetitions are bounded, because each uses the backtracking stack.
  */
-const NEXT_NUMBER = /(?:[^"\d]+|"[^"\\]*(?:\\.[^"\\]*)*"|[\d.]{1,15}(?![\d.eE])){0,4096}(\d[\d.eE+-]*)?/y;
+const NEXT_NUMBER = /(?:[^"\d]+|"[^"\\]*(?:\\.[^"\\]*){0,2048}"|[\d.]{1,15}(?![\d.eE])){0,256}(\d[\d.eE+-]*)?/y;
 
 /** A number that a double would change, such as 0.1234567890123456789. Writes and `JSON.stringify` store its digits. */
 export class ExactNumber {
@@ -42,7 +42,7 @@ export type NumberForm = (number: ExactNumber) => unknown;
 
 /** Like `JSON.parse`, but passes each long number through `form`. */
 export function parseNumbers(text: string, form: NumberForm = (number) => number): unknown {
-  if (!hasLongNumber(text)) {
+  if (!mayHaveLongNumber(text)) {
     return JSON.parse(text);
   }
 
@@ -77,7 +77,7 @@ function isLong(token: string): boolean {
   return isInteger(token) ? !Number.isSafeInteger(Number(token)) : !survives(token);
 }
 
-function hasLongNumber(text: string): boolean {
+function mayHaveLongNumber(text: string): boolean {
   for (let position = 0; position < text.length; position = NEXT_NUMBER.lastIndex) {
     NEXT_NUMBER.lastIndex = position;
     const token = NEXT_NUMBER.exec(text)?.[1];
@@ -85,7 +85,7 @@ function hasLongNumber(text: string): boolean {
       return true;
     }
     if (NEXT_NUMBER.lastIndex <= position) {
-      break; // The text is malformed, which `JSON.parse` reports.
+      return true; // A string has too many escapes for the pattern, or the text is malformed.
     }
   }
   return false;

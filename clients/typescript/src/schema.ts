@@ -41,9 +41,12 @@ export class Codec<T> implements Reader {
     this.#isStrict = isStrict;
   }
 
-  /** Adds the validated value to an entry, synchronously unless the schema is asynchronous. */
-  decode(entry: Entry): TypedEntry<T> | Promise<TypedEntry<T>> {
-    return run(this.#read(entry));
+  /**
+   * Adds the validated value to an entry, synchronously unless the schema is asynchronous. With `expectsUpdate`, the entry
+   * spends memory to make an update faster.
+   */
+  decode(entry: Entry, expectsUpdate = false): TypedEntry<T> | Promise<TypedEntry<T>> {
+    return run(this.#read(entry, expectsUpdate));
   }
 
   /** Returns the JSON text of a valid value, synchronously unless the schema is asynchronous. An update passes the entry that it replaces. */
@@ -55,7 +58,7 @@ export class Codec<T> implements Reader {
     return run(this.#write(key, value, previous, true));
   }
 
-  *#read(entry: Entry): Steps<TypedEntry<T>> {
+  *#read(entry: Entry, expectsUpdate: boolean): Steps<TypedEntry<T>> {
     const { key, text } = entry;
     if (text === undefined) {
       throw readError(key, new Mismatch(entry.raw === undefined ? "it was read with keysOnly" : "it is raw bytes, not JSON"));
@@ -83,7 +86,12 @@ export class Codec<T> implements Reader {
       throw readError(key, new Mismatch("the member is missing, and its default differs on each read", generated), remedy);
     }
 
-    rememberRead(entry, differences.isLossy ? this.#lossyRead : COMPLETE);
+    const base = expectsUpdate && differences.drops && differences.isSubset ? tryData(parsed.output) : undefined;
+    if (base !== undefined) {
+      rememberRead(entry, Object.freeze({ reader: this, stripped: { stored: data, base } }));
+    } else {
+      rememberRead(entry, differences.isLossy ? this.#lossyRead : COMPLETE);
+    }
     (entry as Entry & { value: T }).value = parsed.output;
     return entry as TypedEntry<T>;
   }
@@ -95,6 +103,12 @@ export class Codec<T> implements Reader {
   *#write(key: string, value: unknown, previous: Entry | undefined, isUntyped: boolean): Steps<string> {
     const conversion = new Conversion();
     const data = conversion.run(value, `key ${JSON.stringify(key)}: value`);
+    const stripped = conversion.usedToJson ? undefined : lastRead(previous)?.stripped;
+    const restored = stripped && (yield* this.#restore(stripped, data));
+    if (restored) {
+      return JSON.stringify(restored.data);
+    }
+
     const next = yield* this.#examine(data);
     if (next instanceof Mismatch) {
       throw isUntyped ? updateError(key, next.path, `the value does not match the schema of the read: ${next.message}`) : writeError(key, next);
@@ -114,6 +128,21 @@ export class Codec<T> implements Reader {
     }
     yield* this.#complete(key, next);
     return JSON.stringify(reader && stored ? yield* this.#merge(key, reader, stored, next) : data);
+  }
+
+  /**
+   * The usual update, of a read that has only stripped members, needs just one validation: if the merged document reads back
+   * as exactly the given data, no other check could fail. Otherwise this returns `undefined`.
+   */
+  *#restore({ stored, base }: NonNullable<LastRead["stripped"]>, data: unknown): Steps<Parsed | undefined> {
+    const merged = merge(stored, base, data);
+    const parsed = merged instanceof MergeConflict ? undefined : yield* this.#validator.parse(merged);
+    if (parsed === undefined || parsed instanceof Mismatch) {
+      return undefined;
+    }
+
+    const { drops, isSubset } = new Differences(data, parsed.output);
+    return isSubset && !drops ? parsed : undefined;
   }
 
   *#examine(data: unknown): Steps<Examined<T> | Mismatch> {
@@ -196,14 +225,9 @@ export class Codec<T> implements Reader {
   }
 
   *#mergeWith(stored: Parsed, base: unknown, next: Parsed): Steps<{ data: unknown } | Mismatch> {
-    let data: unknown;
-    try {
-      data = merge(stored.data, base, next.data);
-    } catch (thrown) {
-      if (thrown instanceof MergeConflict) {
-        return new Mismatch("this array element has an unknown member or a rounded number, and was changed or replaced", thrown.path);
-      }
-      throw thrown;
+    const data = merge(stored.data, base, next.data);
+    if (data instanceof MergeConflict) {
+      return new Mismatch("this array element has an unknown member or a rounded number, and was changed or replaced", data.path);
     }
 
     const merged = isEqual(data, next.data) ? next : yield* this.#validator.parse(data);

@@ -75,11 +75,8 @@ export class TypedClient<Output, Input = Output> {
   }
 
   /** Validates an entry from an untyped call, such as `txn`. */
-  async decode(entry: Entry): Promise<TypedEntry<Output>> {
-    // Decode a copy, because a transaction or a cache returns the same entry to every read of the key.
-    const decoded = await this.#codec.decode(copyEntry(entry));
-    rememberRead(entry, lastRead(decoded));
-    return decoded;
+  decode(entry: Entry): Promise<TypedEntry<Output>> {
+    return this.#decodeShared(entry, false);
   }
 
   /** With `ifUnchanged`, keeps the stored members that the schema does not know, and the digits of unchanged numbers. */
@@ -95,7 +92,7 @@ export class TypedClient<Output, Input = Output> {
 
   async get(key: string, options?: GetOptions): Promise<TypedEntry<Output> | undefined> {
     const entry = await this.#client.get(key, options);
-    return entry && this.#codec.decode(entry);
+    return entry && this.#codec.decode(entry, true);
   }
 
   async batchGet(keys: Iterable<string>, options?: ReadOptions): Promise<TypedEntry<Output>[]> {
@@ -141,7 +138,7 @@ export class TypedClient<Output, Input = Output> {
   in(transaction: Transaction): TypedTransaction<Output, Input> {
     const read = async (key: string, extra: unknown): Promise<TypedEntry<Output> | undefined> => {
       const entry = await transaction.untrackedGet(key, extra);
-      return entry && this.decode(entry);
+      return entry && this.#decodeShared(entry, true);
     };
 
     return {
@@ -153,6 +150,13 @@ export class TypedClient<Output, Input = Output> {
         return transaction.update(key, (previous) => this.#codec.encode(key, value, previous), options) ?? Promise.resolve();
       },
     };
+  }
+
+  /** Decodes a copy, because a transaction or a cache returns the same entry to every read of the key. */
+  async #decodeShared(entry: Entry, expectsUpdate: boolean): Promise<TypedEntry<Output>> {
+    const decoded = await this.#codec.decode(copyEntry(entry), expectsUpdate);
+    rememberRead(entry, lastRead(decoded));
+    return decoded;
   }
 
   #decodeAll(entries: Entry[]): Promise<TypedEntry<Output>[]> {

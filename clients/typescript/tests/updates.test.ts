@@ -93,6 +93,16 @@ test("a deliberate replacement, or one after a partial read, merges nothing", as
   }
 });
 
+test("an update sees changes in place, also in parts that the schema passes through", async () => {
+  const Tagged = User.extend({ meta: z.custom<{ a?: number; b: number }>() });
+  const result = await updated(Tagged, { ...ADA, meta: { a: 1, b: 2 } }, ({ value }) => {
+    delete value.meta.a;
+    value.meta.b++;
+    return value;
+  });
+  assert.deepEqual(result, { ...ADA, meta: { b: 3 } });
+});
+
 test("an update fails if a kept member would change the value", async () => {
   const Shape = z.discriminatedUnion("kind", [z.object({ kind: z.literal("dot") }), z.object({ kind: z.literal("disc"), radius: z.number().optional() })]);
   await assert.rejects(updated(Shape, { kind: "dot", radius: 1 }, () => ({ kind: "disc" as const })), rejectedAt("/radius"));

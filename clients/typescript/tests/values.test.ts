@@ -196,6 +196,18 @@ test("a value is stored as JSON.stringify writes it", async () => {
   }
 });
 
+test("long numbers are found anywhere, but never inside strings", (t) => {
+  const json = (value: string) => new Entry({ key: "a", version: 1n, content: { case: "value", value } } as Item).json<unknown[]>();
+  for (const before of ['"\\""', '"\\\\"', "1,".repeat(1_000) + "1", JSON.stringify("\n".repeat(4_000_000))]) {
+    assert.equal(json(`[${before},-9007199254740993]`).at(-1), -9007199254740993n);
+  }
+
+  // A reviver is several times slower.
+  const parse = t.mock.method(JSON, "parse");
+  json('["550e8400-e29b-41d4-a716-446655440000","\\"1234567890123456789",0.30000000000000004,1e21]');
+  assert.deepEqual(parse.mock.calls.map((call) => call.arguments.length), [1]);
+});
+
 test("an entry becomes plain JSON", () => {
   const entry = (content: Item["content"], ttl?: number) => new Entry({ key: "a", version: 2n ** 64n - 1n, ttl, content } as Item);
   const shown = JSON.stringify([
