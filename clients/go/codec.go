@@ -11,7 +11,8 @@ import (
 )
 
 var (
-	marshalOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsontext.EscapeForHTML(false))
+	// By default, encoding/json replaces invalid UTF-8.
+	marshalOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), jsontext.EscapeForHTML(false), jsontext.AllowInvalidUTF8(false))
 	// By default, encoding/json truncates or pads an array to the length of its Go type.
 	unmarshalOptions = jsonv2.JoinOptions(json.DefaultOptionsV1(), json.UnmarshalArrayFromAnyLength(false))
 )
@@ -23,19 +24,26 @@ func encode(value any) (string, error) { return encodeChecked(value, true) }
 func encodePartial(value any) (string, error) { return encodeChecked(value, false) }
 
 func encodeChecked(value any, readsBack bool) (string, error) {
+	finder := lossFinder{readsBack: readsBack}
 	text, err := marshal(value)
 	if err != nil {
-		return "", invalid(reasonInvalidJSON, "the value cannot be written as JSON: %v", err)
+		// If invalid UTF-8 is the only problem, the finder can name the string.
+		if _, other := json.Marshal(value); other != nil {
+			return "", invalid(reasonInvalidJSON, "the value cannot be written as JSON: %v", other)
+		}
+		finder.checksStrings = true
 	}
 
-	finder := lossFinder{readsBack: readsBack, checksStrings: hasReplacementCharacter(text)}
 	if found := finder.find(reflect.ValueOf(value)); found != nil {
 		return "", invalid(reasonInvalidJSON, "the value cannot be written as JSON: value%s %s", found.path, found.problem)
+	}
+	if err != nil {
+		return "", invalid(reasonInvalidJSON, "the value cannot be written as JSON: %v", err)
 	}
 	return text, nil
 }
 
-// marshal is like json.Marshal, but does not escape <, > and & for HTML.
+// marshal is like json.Marshal, but rejects invalid UTF-8, and does not escape <, > and & for HTML.
 func marshal(value any) (string, error) {
 	text, err := jsonv2.Marshal(value, marshalOptions)
 	return stringOf(text), err

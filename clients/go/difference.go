@@ -138,7 +138,7 @@ func (c *comparison) field(field jsonField, a, b reflect.Value) (path string, di
 // a struct in an interface and the map that it decodes to.
 func isEquivalent(a, b reflect.Value) bool {
 	if a.Kind() == reflect.Interface {
-		return haveEqualJSON(a, b) && (&lossFinder{readsBack: true, checksStrings: true}).find(a) == nil
+		return haveEqualJSON(a, b) && (&lossFinder{readsBack: true}).find(a) == nil
 	}
 
 	t := jsonTypeOf(a.Type())

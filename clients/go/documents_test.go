@@ -73,7 +73,7 @@ func TestNotFoundResolvesAnUnknownOutcome(t *testing.T) {
 }
 
 func TestKeepTTLFollowsEarlierWritesOfATransaction(t *testing.T) {
-	txn := &Transaction{writes: map[string]Operation{}}
+	txn := newTransaction(t.Context(), nil)
 	txn.Put("leased", 1, WithLease(7))
 	for key, lease := range map[string]uint64{"leased": 7, "stored": 0} {
 		txn.Put(key, 2, WithKeepTTL())

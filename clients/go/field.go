@@ -33,48 +33,43 @@ func (f Field) Absent() FieldTest {
 
 // Equal holds if the part equals value.
 func (f Field) Equal(value any) FieldTest {
-	text, err := operand(value)
+	text, err := encodePartial(value)
 	return f.test(&pb.FieldTest{Test: &pb.FieldTest_Equal{Equal: text}}, err)
 }
 
 // NotEqual holds if the part exists and differs from value.
 func (f Field) NotEqual(value any) FieldTest {
-	text, err := operand(value)
+	text, err := encodePartial(value)
 	return f.test(&pb.FieldTest{Test: &pb.FieldTest_NotEqual{NotEqual: text}}, err)
 }
 
 // Less holds if the part is less than value.
 func (f Field) Less(value any) FieldTest {
-	text, err := operand(value)
+	text, err := encodePartial(value)
 	return f.test(&pb.FieldTest{Test: &pb.FieldTest_Less{Less: text}}, err)
 }
 
 // LessOrEqual holds if the part is at most value.
 func (f Field) LessOrEqual(value any) FieldTest {
-	text, err := operand(value)
+	text, err := encodePartial(value)
 	return f.test(&pb.FieldTest{Test: &pb.FieldTest_LessOrEqual{LessOrEqual: text}}, err)
 }
 
 // Greater holds if the part is greater than value.
 func (f Field) Greater(value any) FieldTest {
-	text, err := operand(value)
+	text, err := encodePartial(value)
 	return f.test(&pb.FieldTest{Test: &pb.FieldTest_Greater{Greater: text}}, err)
 }
 
 // GreaterOrEqual holds if the part is at least value.
 func (f Field) GreaterOrEqual(value any) FieldTest {
-	text, err := operand(value)
+	text, err := encodePartial(value)
 	return f.test(&pb.FieldTest{Test: &pb.FieldTest_GreaterOrEqual{GreaterOrEqual: text}}, err)
 }
 
 func (f Field) test(message *pb.FieldTest, err error) FieldTest {
 	message.Pointer = string(f)
 	return FieldTest{message, cmp.Or(err, checkText(reasonInvalidPointer, "the pointer", message.Pointer))}
-}
-
-func operand(value any) (string, error) {
-	text, err := encodePartial(value)
-	return text, cmp.Or(err, checkText(reasonInvalidJSON, "the operand", text))
 }
 
 // Matches holds if the key's document passes the test.

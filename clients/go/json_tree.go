@@ -7,6 +7,7 @@ import (
 	"hash/maphash"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // jsonNode is a part of a JSON text.
@@ -19,30 +20,43 @@ type jsonNode struct {
 
 // parseJSON parses a text that encoding/json has written or accepted. It does not validate again, which makes it several
 // times faster than a jsontext.Decoder.
-func parseJSON(text string) *jsonNode {
-	parser := jsonParser{text: text}
-	return new(parser.value())
-}
+func parseJSON(text string) *jsonNode { return new(jsonParser).parse(text) }
 
 type jsonParser struct {
 	text   string
 	offset int
 	stack  []jsonNode // the children of the objects and arrays that are open
+	arena  []jsonNode // the children of those that are complete
 }
 
-func (p *jsonParser) value() (node jsonNode) {
+// jsonParsers lets updates reuse the memory of their trees, which is several times that of the texts.
+var jsonParsers = sync.Pool{New: func() any { return new(jsonParser) }}
+
+// release invalidates all trees of the parser, and returns it to jsonParsers.
+func (p *jsonParser) release() {
+	p.arena = p.arena[:0]
+	jsonParsers.Put(p)
+}
+
+func (p *jsonParser) parse(text string) *jsonNode {
+	p.text, p.offset = text, 0
+	root := new(jsonNode)
+	root.text, root.children = p.value()
+	return root
+}
+
+func (p *jsonParser) value() (text string, children []jsonNode) {
 	first := p.skipSeparators()
 	start := p.offset
 	switch first {
 	case '{', '[':
-		node.children = p.children(first == '{')
+		children = p.children(first == '{')
 	case '"':
 		p.offset = stringEnd(p.text, start)
 	default:
 		p.offset = literalEnd(p.text, start)
 	}
-	node.text = p.text[start:p.offset]
-	return node
+	return p.text[start:p.offset], children
 }
 
 func (p *jsonParser) children(haveNames bool) []jsonNode {
@@ -55,15 +69,14 @@ func (p *jsonParser) children(haveNames bool) []jsonNode {
 		}
 		name := p.text[start:p.offset]
 
-		child := p.value()
-		child.quotedName = name
-		p.stack = append(p.stack, child)
+		text, children := p.value()
+		p.stack = append(p.stack, jsonNode{text: text, quotedName: name, children: children})
 	}
 	p.offset = min(p.offset+1, len(p.text))
 
-	children := slices.Clone(p.stack[first:])
-	p.stack = p.stack[:first]
-	return children
+	start := len(p.arena)
+	p.arena, p.stack = append(p.arena, p.stack[first:]...), p.stack[:first]
+	return slices.Clip(p.arena[start:])
 }
 
 // skipSeparators returns the first byte of the next token, or 0 at the end of the text.

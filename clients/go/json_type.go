@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// jsonType describes a type that is not a pointer. Nil stands for an unknown type.
+// jsonType describes a type, without the unnamed pointers to it. Nil stands for an unknown type.
 type jsonType struct {
 	reflect.Type
 	fields       []jsonField // the struct fields that are encoded
@@ -91,7 +91,8 @@ func newJSONType(goType reflect.Type) *jsonType {
 	// A byte array with methods is an id, such as a UUID.
 	isID := goType.Kind() == reflect.Array && goType.Elem().Kind() == reflect.Uint8
 	t.isTrusted = t.hasMarshaler && (isID || slices.Contains(trustedPackages, goType.PkgPath()))
-	t.isRegular = !t.hasMarshaler && !t.hasUnmarshaler && !slices.ContainsFunc(t.fields, func(f jsonField) bool { return f.isIrregular })
+	t.isRegular = !t.hasMarshaler && !t.hasUnmarshaler && goType.Kind() != reflect.Pointer &&
+		!slices.ContainsFunc(t.fields, func(f jsonField) bool { return f.isIrregular })
 
 	t.mayLose = sync.OnceValue(func() bool { return t.contains((*jsonType).needsCheck, map[*jsonType]bool{}) })
 	t.mayRoundInMethod = sync.OnceValue(func() bool { return t.contains((*jsonType).hasUntrustedUnmarshalJSON, map[*jsonType]bool{}) })

@@ -46,6 +46,10 @@ const (
 	// Far above the server's default limit for pages and batches (4 MiB), because operators may raise that
 	// limit.
 	answerBytesMax = 64 << 20
+	// The HTTP/2 flow-control windows. They are fixed, because grpc sizes dynamic windows with a ping after almost
+	// every response, which costs a lone call much of its CPU time.
+	streamWindowBytes     = 4 << 20
+	connectionWindowBytes = 16 << 20
 )
 
 // Config configures a Client. The zero value is valid.
@@ -212,7 +216,9 @@ func dial(address string, security *security, extra []grpc.DialOption) (*renewin
 			Backoff:           backoff.Config{BaseDelay: waitFirst, Multiplier: 2, Jitter: 0.2, MaxDelay: reconnectDelayMax},
 			MinConnectTimeout: connectTimeout,
 		}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(answerBytesMax)),
+		grpc.WithStaticStreamWindowSize(streamWindowBytes),
+		grpc.WithStaticConnWindowSize(connectionWindowBytes),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(answerBytesMax), grpc.ForceCodecV2(wireCodec{})),
 	}
 	if security != nil {
 		options = append(options, grpc.WithPerRPCCredentials(login{security, isPrivate(address)}))

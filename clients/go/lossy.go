@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
-	"strings"
 	"unicode/utf8"
 )
 
@@ -24,14 +23,9 @@ func (l *loss) within(path string) *loss { return &loss{path + l.path, l.problem
 // lossFinder inspects one value that has been encoded.
 type lossFinder struct {
 	readsBack     bool // decode each part that has an unmarshaling method, and compare the result
-	checksStrings bool
+	checksStrings bool // also visit the parts whose type can lose nothing but invalid UTF-8
 	// The strings and numbers that have read back equal. Such types are mostly enumerations, whose values repeat.
 	verified map[any]bool
-}
-
-// hasReplacementCharacter reports whether the encoder may have replaced invalid UTF-8 in text.
-func hasReplacementCharacter(text string) bool {
-	return strings.Contains(text, "\ufffd") || strings.Contains(text, `\ufffd`)
 }
 
 // find visits only what the encoder has visited. It terminates because the encoder rejects cycles.
@@ -92,7 +86,8 @@ func (f *lossFinder) findByReadingBack(value reflect.Value) *loss {
 		return &loss{problem: fmt.Sprintf("would not read back as a %v: %v; correct the value or the type's JSON methods", value.Type(), err)}
 	}
 	if path, differs := findDifference(value, decoded); differs {
-		return &loss{path, fmt.Sprintf("would read back changed; correct the value or the JSON methods of %v, or %s", value.Type(), excludeRemedy)}
+		remedy := fmt.Sprintf("correct the value or the JSON methods of %v, or %s", value.Type(), excludeRemedy)
+		return &loss{path, "would read back changed; " + remedy}
 	}
 
 	if isScalar {

@@ -128,6 +128,10 @@ func TestLossyValuesAreRejectedWithTheirPath(t *testing.T) {
 	}
 }
 
+func TestEncodedTextMustBeUTF8(t *testing.T) {
+	mustBe(t, errorOf(encode(json.RawMessage("\"\xff\""))), ErrInvalidArgument)
+}
+
 func TestOrdinaryTypeNeedsNoCheckPerValue(t *testing.T) {
 	type tree struct {
 		ID       uuid.UUID

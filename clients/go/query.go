@@ -18,7 +18,7 @@ type MembershipTest struct {
 
 // Contains holds if the part is an array with an element that equals value.
 func (f Field) Contains(value any) MembershipTest {
-	text, err := operand(value)
+	text, err := encodePartial(value)
 	return f.membership(&pb.MembershipTest{Test: &pb.MembershipTest_Contains{Contains: text}}, err)
 }
 
@@ -39,7 +39,7 @@ func arrayOperand(values any) (string, error) {
 	if list := reflect.ValueOf(values); list.Kind() == reflect.Slice && list.IsNil() {
 		return "[]", nil
 	}
-	return operand(values)
+	return encodePartial(values)
 }
 
 func (f Field) membership(message *pb.MembershipTest, err error) MembershipTest {

@@ -17,12 +17,13 @@ func putJSON(key string, value any, given []Option) (*pb.PutRequest, error) {
 	}
 
 	text, err := encodeUpdate(o.unchanged, value)
-	return put(key, o, &pb.PutRequest{Content: &pb.PutRequest_Value{Value: text}}), cmp.Or(err, checkText(reasonInvalidJSON, "the value", text))
+	return put(key, o, &pb.PutRequest{Content: &pb.PutRequest_Value{Value: text}}), err
 }
 
 func putText(key, text string, given []Option) (*pb.PutRequest, error) {
 	o, err := single(callPut, key, given)
-	return put(key, o, &pb.PutRequest{Content: &pb.PutRequest_Value{Value: text}}), cmp.Or(checkText(reasonInvalidJSON, "the value", text), err)
+	err = cmp.Or(checkText(reasonInvalidJSON, "the value", text), err)
+	return put(key, o, &pb.PutRequest{Content: &pb.PutRequest_Value{Value: text}}), err
 }
 
 func putRaw(key string, raw []byte, given []Option) (*pb.PutRequest, error) {

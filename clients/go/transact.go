@@ -44,6 +44,13 @@ type Transaction struct {
 	aborted      bool // Transact returns an error for this run, so no write is lost silently
 }
 
+func newTransaction(ctx context.Context, client *Client) *Transaction {
+	return &Transaction{
+		ctx: ctx, client: client, found: map[string]*Entry{}, bases: map[string]*Entry{},
+		writes: map[string]Operation{}, adds: map[string][]Operation{},
+	}
+}
+
 // Transact runs function in an optimistic transaction, so that its reads and writes are atomic.
 //
 // The function may run several times: it is rerun whenever another client has changed a key that it read. It
@@ -68,10 +75,7 @@ func (c *Client) transact(ctx context.Context, lock *Lock, function func(*Transa
 	}
 
 	for window := runWaitFirst; ; window = min(2*window, runWaitMax) {
-		t := &Transaction{
-			ctx: ctx, client: c, found: map[string]*Entry{}, bases: map[string]*Entry{},
-			writes: map[string]Operation{}, adds: map[string][]Operation{},
-		}
+		t := newTransaction(ctx, c)
 		outcome := function(t)
 
 		// A forgotten goroutine has usually not started yet. Yielding lets it begin its read, which prevents the commit.

@@ -26,8 +26,11 @@ func encodeUpdate(entry *Entry, value any) (string, error) {
 		return text, nil
 	}
 
+	parser := jsonParsers.Get().(*jsonParser)
+	defer parser.release()
+
 	var conflict *mergeConflict
-	if stored, written := parseJSON(entry.Text), parseJSON(text); readType == valueType {
+	if stored, written := parser.parse(entry.Text), parser.parse(text); readType == valueType {
 		document := mergedDocument{make([]byte, 0, len(entry.Text)+len(text)/8)}
 		conflict = document.update(readType, stored, written)
 		text = stringOf(document.text)
@@ -56,7 +59,8 @@ func checkReplacement(readType *jsonType, value any, stored, written *jsonNode) 
 	if _, isDropped := findDropped(nil, stored, written, anyDropped); !isHidden || !isDropped && stored.text[0] == written.text[0] {
 		return nil
 	}
-	return &mergeConflict{pointer, fmt.Sprintf("cannot be kept, because the entry was read as %v, and the value has the type %T", readType.Type, value)}
+	problem := fmt.Sprintf("cannot be kept, because the entry was read as %v, and the value has the type %T", readType.Type, value)
+	return &mergeConflict{pointer, problem}
 }
 
 // reencode decodes text as a t, and encodes the result.
@@ -152,7 +156,9 @@ func pairMembers(t *jsonType, stored, written *jsonNode) (counterparts map[strin
 	return counterparts, unknown, true
 }
 
-func (d *mergedDocument) updateMembers(t *jsonType, counterparts map[string]*jsonNode, unknown []*jsonNode, written *jsonNode) *mergeConflict {
+func (d *mergedDocument) updateMembers(
+	t *jsonType, counterparts map[string]*jsonNode, unknown []*jsonNode, written *jsonNode,
+) *mergeConflict {
 	d.append("{")
 	for i := range written.children {
 		member := &written.children[i]
