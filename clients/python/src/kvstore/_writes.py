@@ -29,12 +29,13 @@ def _check_reads_back(record: object, text: bytes, may_change: bool) -> None:
     kind = type(record)
     try:
         copy = decode(text, kind)
-    except TypeError:
-        return  # No read can return this class, so none can change it.
     except MismatchError as mismatch:
         if types.Trait.WRITE_ONLY in types.traits(kind):
             return
         raise _rejection(kind, mismatch.pointer, f"{mismatch}; correct the value or the annotation") from mismatch
+    except Exception:
+        # No read can return this class, for example because a field has an unsupported type or a validator needs a context.
+        return
     if not may_change:
         return
 
