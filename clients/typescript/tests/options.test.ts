@@ -17,7 +17,7 @@ function recordingClient(): { kv: Client; sent: Record<string, unknown>[] } {
   const transport = {
     async unary(_method: unknown, _signal: unknown, _timeout: unknown, _headers: unknown, request: Record<string, unknown>) {
       sent.push(request);
-      return { message: { items: [], results: [], nextPageToken: "", succeeded: true, content: {} } };
+      return { message: { items: [], results: [], failedConditions: [], nextPageToken: "", succeeded: true, content: {} } };
     },
     async stream(_method: unknown, _signal: unknown, _timeout: unknown, _headers: unknown, input: AsyncIterable<Record<string, unknown>>) {
       for await (const request of input) {

@@ -177,7 +177,7 @@ test("a watch sends what its options say", async () => {
   using client = new TestClient({ endpoints: server.url }, new TestClock());
   const sent = { keys: ["k"], prefixes: ["p/", "q/"], token: "t", state: true, keysOnly: true };
   await read(client, { ...sent, start: "a", end: "b" });
-  assert.deepEqual({ ...asked[0] }, { $typeName: "kvstore.v1.WatchRequest", ...sent, startKey: "a", endKey: "b", heartbeats: true, filter: [], fields: [] });
+  assert.deepEqual({ ...asked[0] }, { $typeName: "kvstore.v1.WatchRequest", ...sent, startKey: "a", endKey: "b", heartbeats: true, queued: false, filter: [], fields: [] });
   for (const wrong of [{ keys: ["\ud800"] }, { prefixes: ["\ud800"] }, { token: "\ud800" }]) {
     assert.equal((await read(client, wrong)).error.kind, "invalid-argument");
   }
