@@ -161,10 +161,10 @@ test("totals work while the table is sorted by a chosen index", async () => {
 
 test("live mode and delete compare times as the table does", () =>
   cluster.visit(`${LIST}&live=yes&where=placed>"2026-01-01T10:00:00Z"`, async (page) => {
-    await assertOrders(page, ["0"]);
-    await compareAsTime(page, "placed");
     await assertOrders(page, ["2"]);
     await cluster.kv.putText(`${FOLDER}4`, '{"placed":"2026-01-01T05:00:00-08:00"}');
+    await assertOrders(page, ["2", "4"]);
+    await compareAsTime(page, "placed");
     await assertOrders(page, ["2", "4"]);
 
     await click(page, "Delete…");
