@@ -3553,7 +3553,7 @@ type WatchRequest struct {
 	Fields []string `protobuf:"bytes,10,rep,name=fields,proto3" json:"fields,omitempty"`
 	// For the waiters of a lock, so that a release wakes only one of them. A node lines up the queued
 	// watches of a key. The first receives changes at once, and the others at most once per second.
-	// A message has only the key's latest change. Needs `state` and exactly one key.
+	// A message has only the key's latest change. Needs exactly one key.
 	Queued        bool `protobuf:"varint,11,opt,name=queued,proto3" json:"queued,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
