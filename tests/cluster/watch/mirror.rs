@@ -81,8 +81,12 @@ pub(crate) async fn read(client: &Client) -> (Documents, bool) {
 
 async fn read_under(client: &Client, prefix: &str) -> (Documents, bool) {
     let (mut stored, mut expires) = (Documents::new(), false);
-    let mut items =
-        client.scan(ScanRequest { prefix: Some(prefix.to_owned()), ..ScanRequest::default() });
+    // With an explicit consistency, the scan continues after the restart of a node.
+    let mut items = client.scan(ScanRequest {
+        prefix: Some(prefix.to_owned()),
+        consistency: kvstore_net::proto::v1::Consistency::Linearizable.into(),
+        ..ScanRequest::default()
+    });
     while let Some(item) = items.next().await.expect("it is read") {
         let Some(scan_response::Content::Value(text)) = item.content else { panic!("{item:?}") };
         stored.insert(item.key, (item.version, text));
