@@ -148,6 +148,7 @@ struct Inner {
     /// Limits concurrent Watch and Poll calls.
     watchers: Arc<Budget>,
     watch_cache: kv::watch::WatchCache,
+    watch_queues: kv::watch::WatchQueues,
     snapshots: OpenSnapshots,
 }
 
@@ -182,6 +183,7 @@ impl Api {
             stopping,
             watchers,
             watch_cache: kv::watch::WatchCache::default(),
+            watch_queues: kv::watch::WatchQueues::default(),
             snapshots: OpenSnapshots::default(),
         }))
     }

@@ -4,7 +4,11 @@ use std::cmp::Ordering;
 
 use crate::canonical::{self, NUMBER, STRING};
 use crate::time::TIME;
-use crate::{Collation, DEPTH_MAX, ParseError, Pointer, equality, select, syntax};
+use crate::{Collation, DEPTH_MAX, ParseError, Pointer, equality, is_time, select, syntax};
+
+/// The bit in the code of a test that marks an [inferred time](FieldTest::inferring_time). It needs
+/// cluster version 8.
+pub const INFERRED_TIME: u8 = 0x80;
 
 /// The comparison of a [`FieldTest`]. The discriminants are stored, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -58,6 +62,7 @@ pub struct FieldTest {
     operand: Box<str>,
     collation: Collation,
     canonical: Box<[u8]>,
+    has_inferred_time: bool,
 }
 
 impl FieldTest {
@@ -71,14 +76,50 @@ impl FieldTest {
 
         let collation = Collation::Sensitive;
         let canonical = canonical::encode(operand.as_bytes().trim_ascii(), collation).into();
-        Ok(Self { pointer, test, operand: operand.into(), collation, canonical })
+        let operand = operand.into();
+        Ok(Self { pointer, test, operand, collation, canonical, has_inferred_time: false })
     }
 
-    /// Sets how strings compare. A new test is case-sensitive.
+    /// Creates a test from its [`code`](Self::code). Returns `None` if a part is invalid.
+    pub fn from_code(pointer: Pointer, code: u8, operand: &str) -> Option<Self> {
+        let mut test = Self::new(pointer, Test::from_code(code & !INFERRED_TIME)?, operand).ok()?;
+        if code & INFERRED_TIME != 0 {
+            test = test.inferring_time();
+        }
+        (test.code() == code).then_some(test)
+    }
+
+    /// Returns the stable code of the comparison, with the bit [`INFERRED_TIME`].
+    pub fn code(&self) -> u8 {
+        self.test.code() | if self.has_inferred_time { INFERRED_TIME } else { 0 }
+    }
+
+    /// Sets how strings compare. A new test is case-sensitive. That default does not replace an
+    /// inferred time.
     #[must_use]
     pub fn with_collation(self, collation: Collation) -> Self {
+        if self.has_inferred_time && collation == Collation::Sensitive {
+            return self;
+        }
+
         let canonical = canonical::encode(self.operand.as_bytes().trim_ascii(), collation).into();
-        Self { collation, canonical, ..self }
+        Self { collation, canonical, has_inferred_time: false, ..self }
+    }
+
+    /// Makes a case-sensitive test whose operand is an RFC 3339 time compare with other times as
+    /// instants. Unlike with an explicit [`Collation::Time`], other strings, such as dates, still
+    /// compare with the operand as text.
+    #[must_use]
+    pub fn inferring_time(self) -> Self {
+        if self.collation != Collation::Sensitive || !is_time(self.operand.as_bytes()) {
+            return self;
+        }
+        Self { has_inferred_time: true, ..self.with_collation(Collation::Time) }
+    }
+
+    /// True if [`Self::inferring_time`] has changed this test.
+    pub fn has_inferred_time(&self) -> bool {
+        self.has_inferred_time
     }
 
     /// Returns how strings compare.
@@ -103,9 +144,14 @@ impl FieldTest {
 
     /// Tests a document. `None` stands for a missing key or a value that is not JSON.
     pub fn matches(&self, document: Option<&[u8]>) -> bool {
-        let Some(part) = document.and_then(|document| select(document, &self.pointer)) else {
-            return self.test == Test::Missing;
-        };
+        match document.and_then(|document| select(document, &self.pointer)) {
+            Some(part) => self.matches_part(part),
+            None => self.test == Test::Missing,
+        }
+    }
+
+    /// Tests the part at the pointer.
+    pub(crate) fn matches_part(&self, part: &[u8]) -> bool {
         let kind = canonical::kind(part);
         let compare = |accept: fn(Ordering) -> bool| {
             self.canonical.first() == Some(&kind) && self.compare(part).is_some_and(accept)
@@ -129,10 +175,16 @@ impl FieldTest {
         }
     }
 
-    /// Compares a scalar with an operand of its type. Returns `None` if only the operand is a time.
+    /// Compares a scalar with an operand of its type. Returns `None` if they have no order.
     fn compare(&self, part: &[u8]) -> Option<Ordering> {
         let encoded = canonical::encode(part, self.collation);
         let is_time = |encoded: &[u8]| matches!(encoded, [STRING, TIME, ..]);
-        (!is_time(&self.canonical) || is_time(&encoded)).then(|| encoded[..].cmp(&self.canonical))
+        if !is_time(&self.canonical) || is_time(&encoded) {
+            return Some(encoded[..].cmp(&self.canonical));
+        }
+
+        let operand = self.operand.as_bytes().trim_ascii();
+        self.has_inferred_time
+            .then(|| encoded[..].cmp(&canonical::encode(operand, Collation::Sensitive)))
     }
 }

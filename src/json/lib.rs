@@ -50,12 +50,13 @@ mod sort_key;
 mod string;
 mod syntax;
 mod time;
+mod time_ranges;
 mod tree;
 
 pub use collation::Collation;
 pub use error::{Cause, ParseError, PatchError};
 pub use field::Field;
-pub use field_test::{FieldTest, Test};
+pub use field_test::{FieldTest, INFERRED_TIME, Test};
 pub use membership::MembershipTest;
 pub use parts::select_fields;
 pub use patch::{Limits, Patch, add};

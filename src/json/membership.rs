@@ -3,7 +3,7 @@
 use crate::digest::digest;
 use crate::{
     Collation, DEPTH_MAX, Field, ParseError, Pointer, canonical, elements, equality, is_container,
-    select, syntax,
+    is_time, select, syntax,
 };
 
 /// A test that the part at a pointer contains a value, contains any of several values, or is one of
@@ -18,6 +18,7 @@ pub struct MembershipTest {
     /// The sorted canonical encodings of the operand's elements. For [`Kind::ContainsAny`], arrays and
     /// objects appear a second time, followed by their digest. Empty for [`Kind::Contains`].
     elements: Vec<Vec<u8>>,
+    has_inferred_time: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,7 @@ impl MembershipTest {
             collation: Collation::Sensitive,
             kind: Kind::Contains,
             elements: Vec::new(),
+            has_inferred_time: false,
         })
     }
 
@@ -58,16 +60,36 @@ impl MembershipTest {
 
         let collation = Collation::Sensitive;
         let elements = encode_elements(array, kind, collation);
-        Ok(Self { pointer, operand: array.into(), collation, kind, elements })
+        let operand = array.into();
+        Ok(Self { pointer, operand, collation, kind, elements, has_inferred_time: false })
     }
 
-    /// Sets how strings compare. A new test is case-sensitive.
+    /// Sets how strings compare. A new test is case-sensitive. That default does not replace an
+    /// inferred time.
     #[must_use]
     pub fn with_collation(mut self, collation: Collation) -> Self {
+        if self.has_inferred_time && collation == Collation::Sensitive {
+            return self;
+        }
+
         if self.kind != Kind::Contains && collation != self.collation {
             self.elements = encode_elements(&self.operand, self.kind, collation);
         }
-        Self { collation, ..self }
+        Self { collation, has_inferred_time: false, ..self }
+    }
+
+    /// Makes a case-sensitive test compare times as instants if one of its operands is a time.
+    #[must_use]
+    pub fn inferring_time(self) -> Self {
+        if self.collation != Collation::Sensitive || !self.operands().any(is_time) {
+            return self;
+        }
+        Self { has_inferred_time: true, ..self.with_collation(Collation::Time) }
+    }
+
+    /// True if [`Self::inferring_time`] has changed this test.
+    pub fn has_inferred_time(&self) -> bool {
+        self.has_inferred_time
     }
 
     /// Returns how strings compare.

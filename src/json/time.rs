@@ -11,6 +11,8 @@
 //!
 //! Only the last byte is zero, so the encoding can take the place of a string's.
 
+use std::ops::Range;
+
 use crate::canonical::END;
 use crate::string::unquote;
 
@@ -60,6 +62,15 @@ impl<'a> Time<'a> {
         Some(Self { utc_minutes, second, fraction })
     }
 
+    /// Returns the earliest local date that this instant has at any offset, and the date after the
+    /// latest. All texts of later instants sort after the first, and those of earlier instants before
+    /// the second.
+    pub(crate) fn local_dates(&self) -> Range<String> {
+        let offset_max = MINUTES_PER_DAY - 1;
+        let day = |minutes: i64| minutes.div_euclid(MINUTES_PER_DAY);
+        date(day(self.utc_minutes - offset_max))..date(day(self.utc_minutes + offset_max) + 1)
+    }
+
     /// Appends the encoding.
     pub(crate) fn push(&self, out: &mut Vec<u8>) {
         let group = |bits: i64| (bits.to_le_bytes()[0] & 0x7f) + 1;
@@ -93,6 +104,18 @@ fn days(date: &[u8]) -> Option<i64> {
 
     let earlier_leap_years = (year + 3) / 4 - (year + 99) / 100 + (year + 399) / 400;
     Some(365 * year + earlier_leap_years + month_days[..earlier_months].iter().sum::<i64>() + day)
+}
+
+/// The inverse of [`days`]. A day outside the calendar gives a text that sorts before or after all dates.
+fn date(day: i64) -> String {
+    let first = |year: i64, month: i64| {
+        days(format!("{year:04}-{month:02}-01").as_bytes()).expect("each month has a first day")
+    };
+    let years = ((day / 366 - 1).max(0)..=9999).take_while(|&year| first(year, 1) <= day);
+    let Some(year) = years.last() else { return String::new() };
+
+    let month = (1..=12).rfind(|&month| first(year, month) <= day).expect("the year has begun");
+    format!("{year:04}-{month:02}-{:02}", day - first(year, month) + 1)
 }
 
 /// Converts `HH:MM` to minutes.

@@ -105,7 +105,7 @@ impl Api {
 
         // Authorize the range before a page token narrows it, because the plan depends on its bounds.
         allow(caller, Permission::ReadRange(query.range())).map(drop)?;
-        Ok((selection::apply(query, selection, caller), aggregation))
+        Ok((self.select(query, selection, caller)?, aggregation))
     }
 
     /// Formats the final `totals`. Each group repeats the `pointers`, so the response can be much

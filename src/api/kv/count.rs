@@ -31,7 +31,7 @@ impl Api {
                 request;
             let query = self.key_query(&start_key, &end_key, prefix.as_deref(), false, true)?;
             let selection = Selection { is_count: true, ..selection::parse(filter, &[], true)? };
-            let query = selection::apply(query, selection, &call.caller);
+            let query = self.select(query, selection, &call.caller)?;
 
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
             let count = read.count(&call, |_| {}).await?;

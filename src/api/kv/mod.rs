@@ -15,6 +15,7 @@ mod catalogs;
 mod count;
 pub(super) mod delete_range;
 pub(super) mod delete_record;
+mod field_adds;
 mod get;
 pub(super) mod history;
 pub(super) mod leases;

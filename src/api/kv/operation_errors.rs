@@ -4,7 +4,7 @@
 use kvstore_core::command::{OperationError, Outcome, Update};
 use kvstore_core::error::{Error, Reason};
 use kvstore_db::router::rejection_error;
-use kvstore_json::{Cause, PatchError};
+use kvstore_json::{Cause, PatchError, Pointer};
 
 use super::validate::shown_pointer;
 
@@ -86,6 +86,17 @@ fn edit_error(failure: PatchError, update: Option<&Update>) -> Error {
         _ => unchanged(reason, &format!("{what}: {cause}")),
     };
 
+    let add_error = |pointer: &Pointer, bytes_max: usize| {
+        let problem = parent_problem(cause, pointer.as_str());
+        let pointer = shown_pointer(pointer.as_str());
+        let what = format!("cannot add to {pointer:?}");
+        let error = match problem {
+            Some(problem) => unchanged(Reason::FieldNotFound, &format!("{what}: {problem}")),
+            None => failed(Reason::InvalidValue, &what, bytes_max),
+        };
+        error.with("pointer", pointer)
+    };
+
     match update {
         Some(Update::Patch { patch, bytes_max, .. }) => {
             let Some((name, pointer)) = patch.locate(failure) else {
@@ -102,14 +113,10 @@ fn edit_error(failure: PatchError, update: Option<&Update>) -> Error {
             error.with("operation", operation).with("pointer", pointer)
         }
         Some(Update::Add { pointer: Some(pointer), bytes_max, .. }) => {
-            let problem = parent_problem(cause, pointer.as_str());
-            let pointer = shown_pointer(pointer.as_str());
-            let what = format!("cannot add to {pointer:?}");
-            let error = match problem {
-                Some(problem) => unchanged(Reason::FieldNotFound, &format!("{what}: {problem}")),
-                None => failed(Reason::InvalidValue, &what, *bytes_max),
-            };
-            error.with("pointer", pointer)
+            add_error(pointer, *bytes_max)
+        }
+        Some(Update::AddFields { adds, bytes_max, .. }) if usize::from(operation) < adds.len() => {
+            add_error(&adds[usize::from(operation)].0, *bytes_max)
         }
         _ => unchanged(Reason::PatchFailed, &failure.to_string()),
     }

@@ -81,7 +81,7 @@ impl Api {
 
         // Authorize the range before a page token narrows it, because the plan depends on its bounds.
         allow(caller, Permission::ReadRange(query.range())).map(drop)?;
-        Ok(selection::apply(query, selection, caller))
+        self.select(query, selection, caller)
     }
 }
 

@@ -81,7 +81,7 @@ impl Api {
                 validate::bound(&delimiter, "delimiter", &self.0.limits)?;
                 (selection.delimiter, selection.delimiter_from) = (delimiter, prefix.len());
             }
-            let query = selection::apply(query, selection, &call.caller);
+            let query = self.select(query, selection, &call.caller)?;
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
             if format == ItemFormat::Encoded {
                 read.query.allow_encoded_items();

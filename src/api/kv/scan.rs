@@ -97,7 +97,7 @@ impl Api {
 
         let query = self.key_query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
         let selection = selection::parse(filter, &fields, keys_only)?;
-        let query = selection::apply(query, selection, &call.caller);
+        let query = self.select(query, selection, &call.caller)?;
         if limit == Some(0) {
             let message = "limit is 0; it must be at least 1, or omitted for no limit";
             return Err(Error::new(Reason::InvalidLimit, message));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvstore_core::access::Caller;
+use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::Value;
 use kvstore_db::budget::Charge;
@@ -15,6 +16,7 @@ use kvstore_storage::engine::KeyRange;
 
 use super::query::readable_from;
 use super::{query_options, validate};
+use crate::Api;
 use crate::memory::{CallMemory, ELEMENT_BYTES};
 
 /// Maximum number of tests in `filter` and `membership` together, and of pointers in `fields`. Each
@@ -24,25 +26,43 @@ pub(super) const TERMS_MAX: usize = 32;
 /// Maximum total size of the pointers and operands of a selection.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
-/// Adds `selection` to a plain query of `caller`.
-pub(super) fn apply(query: Query, selection: Selection, caller: &Caller) -> Query {
-    let selection = for_caller(selection, query.range(), caller);
-    query.selecting(selection)
-}
-
-/// Sets what the plans for `caller` may do within `range`. Returns `None` for a plain read.
-pub(super) fn for_caller(
-    mut selection: Selection,
-    range: KeyRange<'_>,
-    caller: &Caller,
-) -> Option<Arc<Selection>> {
-    if selection == Selection::default() {
-        return None;
+impl Api {
+    /// Adds `selection` to a plain query of `caller`.
+    pub(super) fn select(
+        &self,
+        query: Query,
+        selection: Selection,
+        caller: &Caller,
+    ) -> Result<Query> {
+        let selection = self.selection_for(selection, query.range(), caller)?;
+        Ok(query.selecting(selection))
     }
 
-    selection.readable_from = readable_from(caller, range);
-    selection.may_tally = selection.is_count;
-    Some(Arc::new(selection))
+    /// Infers the selection's times, and sets what the plans for `caller` may do within `range`.
+    /// Returns `None` for a plain read.
+    pub(super) fn selection_for(
+        &self,
+        mut selection: Selection,
+        range: KeyRange<'_>,
+        caller: &Caller,
+    ) -> Result<Option<Arc<Selection>>> {
+        if selection == Selection::default() {
+            return Ok(None);
+        }
+
+        if selection.has_time_operand() && self.has_capability(Capability::InferredTimes)? {
+            selection = selection.inferring_times();
+        }
+        selection.readable_from = readable_from(caller, range);
+        selection.may_tally = selection.is_count;
+        Ok(Some(Arc::new(selection)))
+    }
+
+    /// True if all nodes have `capability`. Fails while the cluster version is unknown, because a
+    /// guess could change the result of a request.
+    pub(super) fn has_capability(&self, capability: Capability) -> Result<bool> {
+        Ok(self.0.cluster.version()? >= capability.since())
+    }
 }
 
 /// Validates a request's `filter` and `fields`.

@@ -15,12 +15,14 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::{Key, RequestLimits, Version};
 use kvstore_db::router::{ReadItem, Router};
+use kvstore_json::is_time;
 use kvstore_net::proto::v1::{
     self, AddResult, DeleteResponse, GetResult, PatchResponse, PutResponse, TouchResponse,
     TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
 };
 
 use crate::kv::attribution::AttributionResult;
+use crate::kv::field_adds::{self, Positions};
 use crate::kv::leases::lease_ref;
 use crate::kv::operation_errors::operation_error;
 use crate::kv::{RunningCall, validate};
@@ -80,17 +82,18 @@ impl Api {
             checked_condition(condition, limits)
                 .map_err(|error| within("conditions", position, &error))
         });
-        let mut txn = Txn {
-            conditions: conditions.collect::<Result<_>>()?,
-            operations: checked_operations(operations, OPERATIONS, &call.caller, limits)?,
-            otherwise: checked_operations(otherwise, OTHERWISE, &call.caller, limits)?,
-            found_bytes_max: limits.page_bytes as u64,
-        };
+        let conditions = conditions.collect::<Result<_>>()?;
+        let (operations, of_operations) =
+            checked_operations(operations, OPERATIONS, &call.caller, limits)?;
+        let (otherwise, of_otherwise) =
+            checked_operations(otherwise, OTHERWISE, &call.caller, limits)?;
+        let mut txn =
+            Txn { conditions, operations, otherwise, found_bytes_max: limits.page_bytes as u64 };
         validate::batch_size(0, txn.size_bytes(), limits)?;
         // Reads are idempotent, and recording their documents would let a reader fill the disk.
         let request_id = call.request_id(request_id.as_deref())?.filter(|_| has_writes);
 
-        let context = ResponseContext::of(&txn);
+        let context = ResponseContext::of(&txn, [of_operations, of_otherwise]);
         let router = self.router_for(&mut txn, call)?.attributed(attribution?);
         let router = router.charging(call.memory.account());
         let (most, deadline) = (self.read_bytes(context.most_gets(), false), call.deadline);
@@ -118,19 +121,38 @@ impl Api {
         }
         if txn.needs_version_3() {
             charge_parsed(txn, call)?;
-            self.downgrade_replacements(txn)?;
+            self.fit_to_cluster_version(txn)?;
         }
         Ok(self.router(granted))
     }
 
-    /// Below cluster version 8, turns each put with `keep_ttl` into the update that all nodes can decode.
-    fn downgrade_replacements(&self, txn: &mut Txn) -> Result<()> {
-        for operation in txn.operations.iter_mut().chain(&mut txn.otherwise) {
-            if let Operation::Update { update, .. } = operation
-                && let Update::ReplaceExisting { value } = &**update
-                && self.0.cluster.version()? < Capability::StrictKeepTtl.since()
+    /// Gives `txn` the conditions and updates that all nodes can decode, and rejects it if there are none.
+    fn fit_to_cluster_version(&self, txn: &mut Txn) -> Result<()> {
+        for condition in &mut txn.conditions {
+            if let Predicate::Field(test) = &mut condition.test
+                && is_time(test.operand().as_bytes())
+                && self.has_capability(Capability::InferredTimes)?
             {
-                **update = Update::Replace { value: value.clone() };
+                **test = (**test).clone().inferring_time();
+            }
+        }
+
+        for operation in txn.operations.iter_mut().chain(&mut txn.otherwise) {
+            let Operation::Update { update, .. } = operation else { continue };
+            match &**update {
+                Update::ReplaceExisting { value }
+                    if !self.has_capability(Capability::StrictKeepTtl)? =>
+                {
+                    **update = Update::Replace { value: value.clone() };
+                }
+                Update::AddFields { .. } if !self.has_capability(Capability::FieldAdds)? => {
+                    let message = format!(
+                        "several adds to one document need cluster version {}; upgrade all nodes, and run `kvstore cluster upgrade --now`",
+                        Capability::FieldAdds.since()
+                    );
+                    return Err(Error::new(Reason::FailedPrecondition, message));
+                }
+                _ => {}
             }
         }
         Ok(())
@@ -149,6 +171,9 @@ fn charge_parsed(txn: &Txn, call: &Call) -> Result<()> {
         match &**update {
             Update::Patch { patch, .. } => patch.memory_bytes(),
             Update::Add { pointer: Some(pointer), .. } => pointer.memory_bytes(),
+            Update::AddFields { adds, .. } => {
+                adds.iter().map(|(pointer, _)| pointer.memory_bytes()).sum()
+            }
             _ => 0,
         }
     });
@@ -205,20 +230,12 @@ fn checked_operations(
     list: &'static str,
     caller: &Caller,
     limits: &RequestLimits,
-) -> Result<Vec<Operation>> {
+) -> Result<(Vec<Operation>, Positions)> {
     let operations = (0..).zip(operations).map(|(position, operation)| {
         checked_operation(operation.kind, caller, limits)
             .map_err(|error| within(list, position, &error))
     });
-    let operations = operations.collect::<Result<Vec<_>>>()?;
-    let mut written = HashSet::new();
-    for (position, operation) in (0..).zip(&operations) {
-        if !matches!(operation, Operation::Get { .. }) && !written.insert(operation.key()) {
-            let message = "the transaction's operation list writes this key twice";
-            return Err(within(list, position, &Error::new(Reason::InvalidRequest, message)));
-        }
-    }
-    Ok(operations)
+    field_adds::merge(operations.collect::<Result<_>>()?, list)
 }
 
 /// Validates an operation. It becomes an update only if no plain operation can express it.
@@ -300,7 +317,10 @@ fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
             }
             Operation::Update { key, update, .. } => {
                 // A sum, and the success or failure of a patch, reveal the document's content.
-                if matches!(**update, Update::Patch { .. } | Update::Add { .. }) {
+                if matches!(
+                    **update,
+                    Update::Patch { .. } | Update::Add { .. } | Update::AddFields { .. }
+                ) {
                     read.push(key);
                 }
                 write.push(key);
@@ -324,11 +344,12 @@ struct ResponseContext {
     gets: [Vec<Key>; 2],
     /// The updates by position, for error messages.
     updates: [BTreeMap<u32, Update>; 2],
+    positions: [Positions; 2],
 }
 
 impl ResponseContext {
-    fn of(txn: &Txn) -> Self {
-        let mut context = Self::default();
+    fn of(txn: &Txn, positions: [Positions; 2]) -> Self {
+        let mut context = Self { positions, ..Self::default() };
         for (branch, operations) in [&txn.operations, &txn.otherwise].into_iter().enumerate() {
             for (position, operation) in (0..).zip(operations) {
                 match operation {
@@ -354,18 +375,20 @@ fn answer(
     context: ResponseContext,
     limits: &RequestLimits,
 ) -> Result<TxnResponse> {
-    let ResponseContext { gets: [of_operations, of_otherwise], updates } = context;
+    let ResponseContext { gets: [of_operations, of_otherwise], updates, positions } = context;
+    let positions = &positions[usize::from(!outcome.succeeded())];
     let (succeeded, failed_conditions, results) = match outcome {
         TxnOutcome::Done { succeeded, failed, results } => (succeeded, failed, results),
         TxnOutcome::Refused { succeeded, operation, why } => {
             let list = if succeeded { OPERATIONS } else { OTHERWISE };
             let update = updates[usize::from(!succeeded)].get(&operation);
-            return Err(within(list, operation, &operation_error(why, update, limits.page_bytes)));
+            let error = operation_error(why, update, limits.page_bytes);
+            return Err(within(list, positions.of_failure(operation, why), &error));
         }
     };
 
     let mut keys = if succeeded { of_operations } else { of_otherwise }.into_iter();
-    let results = results.into_iter().map(|result| {
+    let results = positions.expand(results).into_iter().map(|result| {
         let kind = match result {
             OperationResult::Put(version) => {
                 operation_result::Kind::Put(PutResponse { version: version.0 })
@@ -393,6 +416,7 @@ fn answer(
             OperationResult::Add { sum, version } => {
                 operation_result::Kind::Add(AddResult { sum, version: version.0 })
             }
+            OperationResult::AddFields { .. } => unreachable!("merged adds have been expanded"),
         };
         v1::OperationResult { kind: Some(kind) }
     });

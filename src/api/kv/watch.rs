@@ -9,6 +9,7 @@
 
 mod cache;
 mod events;
+mod queue;
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
@@ -33,6 +34,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::cache::WatchCache;
 use self::events::EventFormat;
+pub(crate) use self::queue::WatchQueues;
+use self::queue::{QueuePosition, keep_latest};
 use crate::call::Call;
 use crate::grpc::encoded::append_message;
 use crate::kv::{RunningCall, selection, validate};
@@ -52,6 +55,9 @@ const POLL_WAIT: Duration = Duration::from_secs(30);
 
 /// Idle time after which a heartbeat is sent. The clients reconnect after 10 seconds of silence.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Maximum number of reads with which a queued watch looks for the latest change of a busy key.
+const CATCH_UP_READS_MAX: usize = 4;
 
 /// Interval between permission checks of an idle watcher.
 pub(crate) const PERMISSION_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -126,6 +132,10 @@ struct State {
     queued: Option<Charge>,
     /// True if the stream ends after the responses in `ready`.
     is_ending: bool,
+    /// Present if the watch is queued.
+    position: Option<QueuePosition>,
+    /// True if the last response had a token, so that the next events are changes instead of state.
+    is_at_token: bool,
 }
 
 /// Counts one Watch or Poll call against the limit on concurrent watchers, and its key filter
@@ -179,8 +189,19 @@ impl Api {
             keys_only,
             filter,
             fields,
-            ..
+            queued,
+            heartbeats: _,
         } = request;
+
+        let has_range = !(prefixes.is_empty() && start_key.is_empty() && end_key.is_empty());
+        let queued_key = match &keys[..] {
+            _ if !queued => None,
+            [key] if !has_range => Some(key.clone()),
+            _ => {
+                let message = "a queued watch needs exactly one key, which is the lock, and no prefix or range";
+                return Err(Error::new(Reason::InvalidRequest, message));
+            }
+        };
 
         let start = match (token.as_str(), state) {
             ("", false) => Start::Now,
@@ -192,7 +213,7 @@ impl Api {
             }
         };
         let selection = selection::parse(filter, &fields, keys_only)?;
-        let selection = selection::for_caller(selection, KeyRange::ALL, &call.caller);
+        let selection = self.selection_for(selection, KeyRange::ALL, &call.caller)?;
         let format = EventFormat { keys_only, selection };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
 
@@ -205,6 +226,8 @@ impl Api {
             ready: VecDeque::new(),
             queued: call.memory.account().map(|account| account.force(0)),
             is_ending: false,
+            position: queued_key.map(|key| self.0.watch_queues.join(&key)),
+            is_at_token: false,
         })
     }
 
@@ -219,7 +242,7 @@ impl Api {
             let until = if call.has_client_deadline { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
             let selection = selection::parse(filter, &fields, keys_only)?;
-            let selection = selection::for_caller(selection, KeyRange::ALL, &call.caller);
+            let selection = self.selection_for(selection, KeyRange::ALL, &call.caller)?;
             let format = EventFormat { keys_only, selection };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut subscription =
@@ -389,6 +412,7 @@ impl State {
             // Shared responses have complete, unfiltered values.
             if let WatchUpdate::Changes(batch) = &update
                 && self.format.selection.is_none()
+                && self.position.is_none()
                 && let Some(shared) =
                     T::shared(&self.api.0.watch_cache, batch, self.format.keys_only)
             {
@@ -397,7 +421,45 @@ impl State {
 
             let account = self.queued.as_ref().map(Charge::account);
             self.ready = self.format.render(update, account).await?;
+            if self.position.is_some() {
+                Box::pin(self.wait_in_queue()).await?;
+            }
         }
+    }
+
+    /// Holds back the changes in `ready` until it is this watch's turn, and replaces them with the
+    /// key's latest change.
+    async fn wait_in_queue(&mut self) -> Result<()> {
+        let Some(position) = &mut self.position else { return Ok(()) };
+        if self.ready.is_empty() {
+            return Ok(());
+        }
+
+        let mut latest = WatchResponse::default();
+        let has_changed = keep_latest(&mut latest, std::mem::take(&mut self.ready));
+
+        if has_changed && self.is_at_token && !latest.reset && !self.is_ending {
+            if let Some(queued) = &mut self.queued {
+                queued.set(prost::Message::encoded_len(&latest));
+            }
+            self.subscription.ending.run_until_cancelled(position.wait_for_turn()).await;
+
+            for _ in 0..CATCH_UP_READS_MAX {
+                let update = self.subscription.next(&self.api, Some(Instant::now())).await?;
+                self.is_ending = self.subscription.ending.is_cancelled();
+
+                let account = self.queued.as_ref().map(Charge::account);
+                let responses = self.format.render(update, account).await?;
+                if !keep_latest(&mut latest, responses) || self.is_ending {
+                    break;
+                }
+            }
+            position.overtake_if_free(&latest);
+        }
+
+        self.is_at_token = !latest.token.is_empty();
+        self.ready.push_back(latest);
+        Ok(())
     }
 }
 

@@ -33,6 +33,10 @@ pub enum Capability {
     CompleteRecords,
     /// Read responses report recent cross-shard writes, so that cross-shard reads are atomic.
     AtomicReads,
+    /// A test whose operand is a time compares with other times as instants.
+    InferredTimes,
+    /// A transaction may add to several fields of one document.
+    FieldAdds,
 }
 
 impl Capability {
@@ -43,7 +47,9 @@ impl Capability {
             | Self::ShrinkingWrites
             | Self::ResumableCopies
             | Self::CompleteRecords
-            | Self::AtomicReads => 8,
+            | Self::AtomicReads
+            | Self::InferredTimes
+            | Self::FieldAdds => 8,
         }
     }
 }

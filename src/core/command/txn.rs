@@ -152,6 +152,13 @@ pub enum OperationResult {
         /// The version of the key.
         version: Version,
     },
+    /// An [`Update::AddFields`] stored the new sums.
+    AddFields {
+        /// The sum after each add.
+        sums: Vec<i64>,
+        /// The version of the key.
+        version: Version,
+    },
     /// The patched document is stored.
     Patch(Version),
     /// The expiry is set. The key still has this version.
@@ -338,6 +345,8 @@ pub(super) mod tests {
             (any::<(i64, Option<TtlSeconds>, usize)>(), prop::option::of(pointers())).prop_map(
                 |((by, ttl, bytes_max), pointer)| Update::Add { by, pointer, ttl, bytes_max }
             ),
+            (prop::collection::vec((pointers(), any::<i64>()), 0..4), any::<(_, usize)>())
+                .prop_map(|(adds, (ttl, bytes_max))| Update::AddFields { adds, ttl, bytes_max }),
         ]
         .boxed()
     }
@@ -379,6 +388,10 @@ pub(super) mod tests {
             pointers().prop_map(|pointer| {
                 Predicate::Field(FieldTest::new(pointer, Test::Less, "1e3").expect("valid").into())
             }),
+            pointers().prop_map(|pointer| {
+                let test = FieldTest::new(pointer, Test::Less, r#""2026-03-01T00:00:00Z""#);
+                Predicate::Field(test.expect("valid").inferring_time().into())
+            }),
         ];
         let condition = (keys(), test).prop_map(|(key, test)| Condition { key, test });
         let conditions = prop::collection::vec(condition, 0..4);
@@ -410,6 +423,10 @@ pub(super) mod tests {
             }),
             (any::<i64>(), any::<u64>())
                 .prop_map(|(sum, version)| OperationResult::Add { sum, version: Version(version) }),
+            any::<(Vec<i64>, u64)>().prop_map(|(sums, version)| OperationResult::AddFields {
+                sums,
+                version: Version(version),
+            }),
         ]
     }
 

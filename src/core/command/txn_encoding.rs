@@ -3,15 +3,15 @@
 //! | part | bytes |
 //! |---|---|
 //! | transaction | size limit for get results (varint); then the conditions, `operations` and `otherwise`, each as a count (varint) followed by its items |
-//! | condition | key (slice), test (1): `1` version (varint); `2` exists (1); `3` value; `4` field, pointer (slice), comparison (1), operand (slice); `5` lease (varint) |
+//! | condition | key (slice), test (1): `1` version (varint); `2` exists (1); `3` value; `4` field, pointer (slice), comparison (1, see [`FieldTest::code`]), operand (slice); `5` lease (varint) |
 //! | operation | tag (1): `1` put, key (slice), value, ttl in seconds (varint, 0: none); `2` delete, key (slice); `3` get, key (slice); `4` add, key (slice), number (8); `5` update, key (slice), has a required version (1), the version if any (varint), update (see `txn_update.rs`) |
 //! | value | kind (1): `1` JSON text, `2` raw bytes; content (slice) |
 //! | outcome | `0` rejected: conditions held (1), operation (varint), error; or `1` the conditions held, or `2` they did not; then the failed conditions (count-prefixed varints) and the results (count-prefixed) |
-//! | result | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` get, nothing found; `4` get, version (varint), milliseconds until it expires (varint, 0: never), value; `5` add, sum (8), version (varint); `6` patch and `7` touch, version (varint); `8` get of a leased key, lease (varint), then as `4` |
+//! | result | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` get, nothing found; `4` get, version (varint), milliseconds until it expires (varint, 0: never), value; `5` add, sum (8), version (varint); `6` patch and `7` touch, version (varint); `8` get of a leased key, lease (varint), then as `4`; `9` adds to fields, count (varint), sums (8 each), version (varint) |
 //! | error | tag (1): `0` no integer; `1` overflow; `2` too large; `3` key not found; `4` not JSON; `5` lease not found; `6` lease not owned; `7` mismatch, expected and actual version (varints); `8` edit, patch operation (varint), cause (1) |
 
 use bytes::Bytes;
-use kvstore_json::{Cause, FieldTest, PatchError, Pointer, Test};
+use kvstore_json::{Cause, FieldTest, PatchError, Pointer};
 use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::fields::{put_value, read_key, read_many, read_text, read_value, value};
@@ -69,6 +69,7 @@ const ADDED: u8 = 5;
 const PATCHED: u8 = 6;
 const TOUCHED: u8 = 7;
 const FOUND_LEASED: u8 = 8;
+const ADDED_FIELDS: u8 = 9;
 
 impl Txn {
     /// Encodes the transaction.
@@ -111,7 +112,12 @@ impl Txn {
                 Predicate::Field(test) => {
                     buffer.push(FIELD);
                     put_slice(buffer, test.pointer().as_str().as_bytes());
-                    buffer.push(test.test().code());
+                    // Whether a time is inferred depends on the cluster version, which may change
+                    // between the attempts of a request.
+                    buffer.push(match purpose {
+                        Purpose::Log => test.code(),
+                        Purpose::Fingerprint => test.test().code(),
+                    });
                     put_slice(buffer, test.operand().as_bytes());
                 }
                 Predicate::Lease(id) => {
@@ -141,8 +147,7 @@ impl Txn {
                 VALUE => Predicate::Value(read_value(bytes, cursor)?),
                 FIELD => {
                     let pointer = Pointer::parse(read_text(cursor)?).ok()?;
-                    let test = Test::from_code(cursor.u8()?)?;
-                    let test = FieldTest::new(pointer, test, read_text(cursor)?).ok()?;
+                    let test = FieldTest::from_code(pointer, cursor.u8()?, read_text(cursor)?)?;
                     Predicate::Field(Box::new(test))
                 }
                 LEASE => Predicate::Lease(LeaseId::new(cursor.varint()?)?),
@@ -344,6 +349,12 @@ impl OperationResult {
                 buffer.extend_from_slice(&sum.to_le_bytes());
                 put_varint(buffer, version.0);
             }
+            Self::AddFields { sums, version } => {
+                buffer.push(ADDED_FIELDS);
+                put_varint(buffer, sums.len() as u64);
+                buffer.extend(sums.iter().flat_map(|sum| sum.to_le_bytes()));
+                put_varint(buffer, version.0);
+            }
         }
     }
 
@@ -362,6 +373,10 @@ impl OperationResult {
             TOUCHED => Self::Touch(Version(cursor.varint()?)),
             ADDED => Self::Add {
                 sum: i64::from_le_bytes(cursor.u64()?.to_le_bytes()),
+                version: Version(cursor.varint()?),
+            },
+            ADDED_FIELDS => Self::AddFields {
+                sums: read_many(cursor, |cursor| cursor.u64().map(u64::cast_signed))?,
                 version: Version(cursor.varint()?),
             },
             _ => return None,

@@ -10,6 +10,7 @@
 //! | `4` merge patch, `5` JSON Patch | text (slice), create (1), size limit (varint) |
 //! | `6` add | number (8), ttl, has a pointer (1), the pointer if any (slice), size limit (varint) |
 //! | `7` replace an existing key (cluster version 8) | value |
+//! | `8` add to fields (cluster version 8) | count (varint), each pointer (slice) with its number (8), ttl, size limit (varint) |
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use kvstore_json::{Patch, Pointer};
 use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
-use super::fields::{put_value, read_text, read_value};
+use super::fields::{put_value, read_many, read_text, read_value};
 use super::txn_encoding::Purpose;
 use super::{LeaseRef, TtlSeconds};
 use crate::types::Value;
@@ -29,6 +30,7 @@ const MERGE_PATCH: u8 = 4;
 const JSON_PATCH: u8 = 5;
 const ADD: u8 = 6;
 const REPLACE_EXISTING: u8 = 7;
+const ADD_FIELDS: u8 = 8;
 
 /// A write that depends on the stored document or on a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +77,15 @@ pub enum Update {
         /// Maximum size of the resulting document, if there is a pointer.
         bytes_max: usize,
     },
+    /// Like [`Self::Add`], for several integers of one document. Needs cluster version 8.
+    AddFields {
+        /// The location of each integer and the number to add, in the order in which they apply.
+        adds: Vec<(Pointer, i64)>,
+        /// The time to live if the operation creates the key.
+        ttl: Option<TtlSeconds>,
+        /// Maximum size of the resulting document.
+        bytes_max: usize,
+    },
 }
 
 impl Update {
@@ -87,6 +98,9 @@ impl Update {
             | Self::PutLeased { value, .. } => value.bytes().len(),
             Self::Patch { patch, .. } => patch.as_str().len(),
             Self::Add { pointer, .. } => pointer.as_ref().map_or(0, |it| it.as_str().len()),
+            Self::AddFields { adds, .. } => {
+                adds.iter().map(|(pointer, by)| pointer.as_str().len() + size_of_val(by)).sum()
+            }
         }
     }
 
@@ -134,6 +148,16 @@ impl Update {
                 }
                 purpose.put_limit(buffer, *bytes_max as u64);
             }
+            Self::AddFields { adds, ttl, bytes_max } => {
+                buffer.push(ADD_FIELDS);
+                put_varint(buffer, adds.len() as u64);
+                for (pointer, by) in adds {
+                    put_slice(buffer, pointer.as_str().as_bytes());
+                    buffer.extend_from_slice(&by.to_le_bytes());
+                }
+                put_varint(buffer, seconds(*ttl));
+                purpose.put_limit(buffer, *bytes_max as u64);
+            }
         }
     }
 
@@ -161,6 +185,13 @@ impl Update {
                     0 => None,
                     _ => Some(Pointer::parse(read_text(cursor)?).ok()?),
                 },
+                bytes_max: cursor.varint()?.try_into().ok()?,
+            },
+            ADD_FIELDS => Self::AddFields {
+                adds: read_many(cursor, |cursor| {
+                    Some((Pointer::parse(read_text(cursor)?).ok()?, cursor.u64()?.cast_signed()))
+                })?,
+                ttl: TtlSeconds::new(cursor.varint()?.try_into().ok()?),
                 bytes_max: cursor.varint()?.try_into().ok()?,
             },
             _ => return None,

@@ -95,7 +95,7 @@ fn txn_overhead(txn: &Txn) -> usize {
 pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
     let rewrites = |operation: &Operation| match operation {
         Operation::Update { update, .. } => match &**update {
-            Update::Touch { .. } | Update::Patch { .. } => true,
+            Update::Touch { .. } | Update::Patch { .. } | Update::AddFields { .. } => true,
             Update::Add { pointer, .. } => pointer.is_some(),
             Update::Replace { .. } | Update::ReplaceExisting { .. } | Update::PutLeased { .. } => {
                 false

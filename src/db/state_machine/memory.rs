@@ -255,7 +255,9 @@ fn rewritten_bytes_max(change: &Change, txn: &Txn) -> usize {
     let operations = txn.operations.iter().chain(&txn.otherwise);
     let sizes = operations.filter_map(|operation| match operation {
         Operation::Update { update, .. } => match **update {
-            Update::Patch { bytes_max, .. } | Update::Add { bytes_max, .. } => Some(bytes_max),
+            Update::Patch { bytes_max, .. }
+            | Update::Add { bytes_max, .. }
+            | Update::AddFields { bytes_max, .. } => Some(bytes_max),
             Update::Touch { .. } => is_prepare.then_some(usize::MAX),
             Update::Replace { .. } | Update::ReplaceExisting { .. } | Update::PutLeased { .. } => {
                 None

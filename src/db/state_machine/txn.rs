@@ -55,28 +55,29 @@ pub(super) enum ValidatedOperation<'t> {
 }
 
 /// The kind of operation that stores a value.
-#[derive(Clone, Copy)]
 pub(super) enum StoreKind {
     Put,
     PutLeased(LeaseId),
     Patch,
     Add { sum: i64 },
+    AddFields { sums: Vec<i64> },
 }
 
 impl StoreKind {
-    pub(super) const fn operation(self) -> VersionOperation {
+    pub(super) const fn operation(&self) -> VersionOperation {
         match self {
             Self::Put | Self::PutLeased(_) => VersionOperation::Put,
             Self::Patch => VersionOperation::Patch,
-            Self::Add { .. } => VersionOperation::Add,
+            Self::Add { .. } | Self::AddFields { .. } => VersionOperation::Add,
         }
     }
 
-    pub(super) const fn result(self, version: Version) -> OperationResult {
+    pub(super) fn result(&self, version: Version) -> OperationResult {
         match self {
             Self::Put | Self::PutLeased(_) => OperationResult::Put(version),
             Self::Patch => OperationResult::Patch(version),
-            Self::Add { sum } => OperationResult::Add { sum, version },
+            Self::Add { sum } => OperationResult::Add { sum: *sum, version },
+            Self::AddFields { sums } => OperationResult::AddFields { sums: sums.clone(), version },
         }
     }
 }

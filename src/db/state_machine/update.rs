@@ -11,7 +11,7 @@
 use kvstore_core::command::{LeaseError, OperationError, Update};
 use kvstore_core::error::Result;
 use kvstore_core::types::{Key, Value, Version};
-use kvstore_json::{Limits, PatchError};
+use kvstore_json::{Limits, PatchError, Pointer};
 use kvstore_storage::util::time::Timestamp;
 
 use super::documents::DocumentWrite;
@@ -97,19 +97,43 @@ impl CommandBatch<'_> {
                     lifetime = Lifetime::until(self.end_of(*ttl));
                 }
                 if let Some(pointer) = pointer {
-                    let limits = Limits { document_bytes: *bytes_max };
-                    let (edited, sum) = kvstore_json::add(document?, pointer, *by, limits)
-                        .map_err(|cause| {
-                            OperationError::Edit(PatchError { operation: 0, cause })
-                        })?;
+                    let (edited, sum) = add_at(document?, 0, (pointer, *by), *bytes_max)?;
                     (Value::Json(edited.into()), StoreKind::Add { sum })
                 } else {
                     add(current, *by)?
                 }
             }
+            Update::AddFields { adds, ttl, bytes_max } => {
+                if current.is_none() {
+                    lifetime = Lifetime::until(self.end_of(*ttl));
+                }
+                self.add_fields(document?, adds, *bytes_max)?
+            }
         };
 
         Ok(ValidatedOperation::Store { key, value, lifetime, kind })
+    }
+
+    /// Applies `adds` in order. Each is a pass over the document, which the work budget counts.
+    fn add_fields(
+        &self,
+        document: &[u8],
+        adds: &[(Pointer, i64)],
+        bytes_max: usize,
+    ) -> Result<(Value, StoreKind), OperationError> {
+        let mut edited = document.to_vec();
+        let mut sums = Vec::with_capacity(adds.len());
+        for (position, (pointer, by)) in (0..).zip(adds) {
+            if !self.work.admit() {
+                return Err(OperationError::TooLarge);
+            }
+            self.work.charge(edited.len());
+
+            let sum;
+            (edited, sum) = add_at(&edited, position, (pointer, *by), bytes_max)?;
+            sums.push(sum);
+        }
+        Ok((Value::Json(edited.into()), StoreKind::AddFields { sums }))
     }
 
     /// As [`Self::current`], and charges the document to the entry's work budget.
@@ -136,6 +160,17 @@ impl CommandBatch<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the edited document and the sum. An error names the add by its `position` in the update.
+fn add_at(
+    document: &[u8],
+    position: u16,
+    (pointer, by): (&Pointer, i64),
+    bytes_max: usize,
+) -> Result<(Vec<u8>, i64), OperationError> {
+    kvstore_json::add(document, pointer, by, Limits { document_bytes: bytes_max })
+        .map_err(|cause| OperationError::Edit(PatchError { operation: position, cause }))
 }
 
 /// Returns the JSON text of a document, or `None` for a raw value.

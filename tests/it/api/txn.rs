@@ -135,3 +135,39 @@ async fn exit_code_reports_whether_conditions_hold() {
     assert_eq!((done.code, &done.out[..]), (0, &b"n\t2\nnone\twas absent\n"[..]), "{}", done.err);
     assert_eq!(kvstore(&node, &["txn"], b"").code, 2, "it does nothing");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_of_adds_to_one_document_name_the_position_in_the_request() {
+    let node = TestNode::start().await;
+    node.client().await.put(put("a", r#"{"n":1,"s":"x"}"#)).await.expect("stored");
+    let add = |pointer: &str| json!({"add": {"key": "a", "by": 1, "pointer": pointer}});
+    let get = json!({"get": {"key": "a"}});
+    let patch = json!({"patch": {"key": "missing", "merge": "{}"}});
+
+    for (operations, why) in [
+        (vec![add("/n"), get, add("/m"), add("/s")], r#"operations[3]: cannot add to "/s""#),
+        (vec![add("/n"), add("/m"), patch], "operations[2]: the key does not exist"),
+        (vec![add("/n"), add("")], "operations[1]: the transaction's operation list writes"),
+        (vec![add("/n"); 101], "at most 100"),
+    ] {
+        let (_, answer) = post(&node, &json!({"operations": operations})).await;
+        assert!(answer["message"].as_str().is_some_and(|it| it.contains(why)), "{answer}");
+    }
+
+    let (_, answer) = post(&node, &json!({"operations": vec![add("/n"); 100]})).await;
+    assert_eq!(answer["results"][99]["add"]["sum"], "101", "{answer}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_version_7_gets_no_command_that_its_nodes_cannot_decode() {
+    let node = TestNode::with(&["kvstore.cluster.version-max=7"]).await;
+    node.client().await.put(put("a", r#""2026-03-01T00:00:00.5Z""#)).await.expect("stored");
+
+    let later = json!({"key": "a", "field": {"greater": r#""2026-03-01T00:00:00Z""#}});
+    let (_, answer) = post(&node, &json!({"conditions": [later]})).await;
+    assert_eq!(answer["failedConditions"], json!([0]), "times compare as text: {answer}");
+
+    let adds = ["/m", "/n"].map(|it| json!({"add": {"key": "b", "by": 1, "pointer": it}}));
+    let (_, answer) = post(&node, &json!({"operations": adds})).await;
+    assert_eq!(answer["details"][0]["reason"], "FAILED_PRECONDITION", "{answer}");
+}

@@ -317,3 +317,36 @@ async fn stopping_node_sends_a_final_token() {
         assert!(String::from_utf8_lossy(&chunk).contains("\"token\":\"A"), "{chunk:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queued_watches_behind_the_first_get_only_the_latest_change() {
+    let node = TestNode::start().await;
+    let mut client = node.client().await;
+    let delete = || DeleteRequest { key: "lock".to_owned(), ..DeleteRequest::default() };
+    let keys = vec!["lock".to_owned()];
+    let request = WatchRequest { keys, state: true, queued: true, ..WatchRequest::default() };
+
+    client.put(put("lock", "1")).await.expect("stored");
+    let mut first = watch(&node, request.clone()).await;
+    let mut second = watch(&node, request.clone()).await;
+    for messages in [&mut first, &mut second] {
+        assert_eq!(events(messages, 1).await.0, ["lock=1"]);
+    }
+
+    // The first watch is not read, like that of a frozen waiter.
+    let released = std::time::Instant::now();
+    client.delete(delete()).await.expect("deleted");
+    assert_eq!(events(&mut second, 1).await.0, ["lock deleted"]);
+    assert!(released.elapsed() >= Duration::from_secs(1), "the first waiter had its turn");
+    assert_eq!(events(&mut first, 1).await.0, ["lock deleted"]);
+
+    // The second watch has overtaken the first.
+    let acquired = std::time::Instant::now();
+    client.put(put("lock", "2")).await.expect("stored");
+    assert_eq!(events(&mut first, 1).await.0, ["lock=2"]);
+    assert!(acquired.elapsed() >= Duration::from_secs(1));
+
+    let prefixes = vec!["a/".to_owned()];
+    let status = client.watch(WatchRequest { prefixes, ..request }).await.expect_err("two keys");
+    assert_eq!(reason(&status), "INVALID_REQUEST");
+}

@@ -140,7 +140,7 @@ async fn plan_of_a_scan_has_advice_and_blames_no_unrelated_index() {
     let late = json!([{"pointer": "/at", "greater": "2198-06-01T00:00:00+02:00"}]);
     for (query, index) in [
         (json!({"filter": [{"pointer": "/n", "equal": 2100}]}), "t-orders-by-n"),
-        (json!({"filter": late, "asTime": ["/at"]}), "t-orders-by-time-at"),
+        (json!({"filter": late}), "t-orders-by-time-at"),
         (
             json!({"membership": [{"pointer": "/tags", "containsAny": [1, 2100]}]}),
             "t-orders-by-each-tags",
@@ -154,8 +154,9 @@ async fn plan_of_a_scan_has_advice_and_blames_no_unrelated_index() {
         assert_eq!((&lookup["indexes"], &lookup["advice"]), (&json!([index]), &json!("")));
     }
 
+    let date = json!([{"pointer": "/at", "greater": "2198-06-01"}]);
     let expected = r#"the index t-orders-by-time-at needs a comparison of "/at" as a time"#;
-    assert_eq!(plan(&json!({"filter": late})).await["scanReason"], expected);
+    assert_eq!(plan(&json!({"filter": date})).await["scanReason"], expected);
     for test in [json!({"pointer": "/n", "greater": 0}), json!({"pointer": "/m", "notEqual": 0})] {
         assert_eq!(plan(&json!({"filter": [test]})).await["advice"], "");
     }

@@ -94,8 +94,11 @@ impl<'a> Demand<'a> {
     }
 
     fn tests_of(&self, field: &Field) -> impl Iterator<Item = &'a Test> {
-        let has_same_collation = self.query.collation(field.name) == field.collation;
-        self.query.tests.iter().filter(move |test| has_same_collation && test.name == field.name)
+        let collation = self.query.collation(field.name);
+        self.query.tests.iter().filter(move |test| {
+            let tested = if test.infers_time(collation) { Collation::Time } else { collation };
+            test.name == field.name && tested == field.collation
+        })
     }
 
     /// Returns a test that limits `field` to a set of values.

@@ -166,7 +166,23 @@ impl Test {
         Self { name, operator, operand: Json::new(operand) }
     }
 
-    pub(super) fn passes(&self, document: &Json, collation: Collation) -> bool {
+    /// True if the test compares instants although the query has no option for that.
+    pub(super) fn infers_time(&self, collation: Collation) -> bool {
+        let operand = self.operand.value(Collation::Time);
+        let operands = match self.operator {
+            Operator::Exists | Operator::Missing => &[],
+            Operator::OneOf | Operator::ContainsAny => operand.elements(),
+            _ => std::slice::from_ref(operand),
+        };
+        collation == Collation::Exact && operands.iter().any(|it| matches!(it, Part::Time(_)))
+    }
+
+    pub(super) fn passes(&self, document: &Json, mut collation: Collation) -> bool {
+        let is_text = matches!(document.member(self.name, Collation::Time), Part::Text(_));
+        if self.infers_time(collation) && !is_text {
+            collation = Collation::Time;
+        }
+
         let part = document.member(self.name, collation);
         let operand = self.operand.value(collation);
         let is = |accept: fn(Ordering) -> bool| part.filter_order(operand).is_some_and(accept);

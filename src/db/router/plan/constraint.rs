@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use kvstore_json::{
-    Collation, Field, FieldTest, SORT_KEY_END, SORT_KEY_OVERFLOW, Test, is_container,
-    is_exact_sort_key,
+    Collation, Field, FieldTest, SORT_KEY_BYTES_MAX, SORT_KEY_END, SORT_KEY_OVERFLOW, Test,
+    is_container, is_exact_sort_key,
 };
 
 use crate::injected_bugs::{self, Bug};
@@ -33,6 +33,8 @@ pub(super) struct Constraint {
     pub(super) has_containers: bool,
     /// True if one document may have several of the keys, as elements of an array.
     pub(super) may_repeat: bool,
+    /// The tests of times that the keys hold as text, for which `intervals` are too wide.
+    time_tests: Vec<FieldTest>,
 }
 
 impl Constraint {
@@ -76,9 +78,14 @@ impl Constraint {
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         let position = self.intervals.partition_point(|interval| &interval.end[..] <= key);
         self.intervals.get(position).is_some_and(|interval| &interval.start[..] <= key)
+            && self.time_tests.iter().all(|test| test.may_pass_text_key(key))
     }
 
     fn of_test(field: &Field, test: &FieldTest, number: usize, section: Section) -> Option<Self> {
+        if let Some(intervals) = test.inferred_time_ranges(field) {
+            return Some(Self::of_inferred_time(field, test, number, intervals));
+        }
+
         let operand = Some(test.operand().as_bytes().trim_ascii()).filter(|it| !it.is_empty());
         let equal = Self::of_values(field, [operand], test.collation(), number, section);
         if matches!(test.test(), Test::Equal | Test::Missing) {
@@ -107,13 +114,33 @@ impl Constraint {
         };
         intervals.retain(|interval| !interval.is_empty());
 
-        Some(Self {
+        Some(Self::of_ranges(intervals, proven_tests))
+    }
+
+    fn of_inferred_time(
+        field: &Field,
+        test: &FieldTest,
+        number: usize,
+        intervals: Vec<Interval>,
+    ) -> Self {
+        if field.collation() != Collation::Time {
+            return Self { time_tests: vec![test.clone()], ..Self::of_ranges(intervals, 0) };
+        }
+
+        // The key of the operand's text is longer than that of its instant.
+        let is_exact = test.operand().len() < SORT_KEY_BYTES_MAX && number < u64::BITS as usize;
+        Self::of_ranges(intervals, if is_exact { 1 << number } else { 0 })
+    }
+
+    const fn of_ranges(intervals: Vec<Interval>, proven_tests: u64) -> Self {
+        Self {
             intervals,
             is_points: false,
             proven_tests,
             has_containers: false,
             may_repeat: false,
-        })
+            time_tests: Vec::new(),
+        }
     }
 
     /// Returns the constraint that the field equals one of `values`, where `None` means missing.
@@ -152,7 +179,7 @@ impl Constraint {
 
         is_exact |= injected_bugs::is(Bug::TrustedInexactKey);
         let proven_tests = if is_exact { 1 << test_number } else { 0 };
-        Some(Self { intervals, is_points: true, proven_tests, has_containers, may_repeat: false })
+        Some(Self { is_points: true, has_containers, ..Self::of_ranges(intervals, proven_tests) })
     }
 
     fn intersect(self, other: Self) -> Self {
@@ -172,6 +199,7 @@ impl Constraint {
             proven_tests: self.proven_tests | other.proven_tests,
             has_containers: self.has_containers || other.has_containers,
             may_repeat: self.may_repeat || other.may_repeat,
+            time_tests: [self.time_tests, other.time_tests].concat(),
         }
     }
 }

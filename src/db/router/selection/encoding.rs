@@ -3,12 +3,12 @@
 
 use kvstore_core::cluster::INDEX_FIELDS_MAX;
 use kvstore_core::command::fields::{read_bool, read_count, read_many, read_text};
-use kvstore_json::{Field, FieldTest, MembershipTest, Pointer, Test};
+use kvstore_json::{Field, FieldTest, INFERRED_TIME, MembershipTest, Pointer};
 use kvstore_storage::util::coding::{Cursor, put_slice, put_varint};
 
 use super::{Aggregation, Order, ROWS_MAX, Selection};
 
-/// The codes of the membership tests.
+/// The codes of the membership tests, which may have the bit [`INFERRED_TIME`].
 const CONTAINS: u8 = 0;
 const ONE_OF: u8 = 1;
 const CONTAINS_ANY: u8 = 2;
@@ -33,7 +33,7 @@ impl Selection {
         put_varint(buffer, self.tests.len() as u64);
         for test in &self.tests {
             put_slice(buffer, test.pointer().as_str().as_bytes());
-            buffer.push(test.test().code());
+            buffer.push(test.code());
             put_slice(buffer, test.operand().as_bytes());
         }
         put_pointers(buffer, &self.fields);
@@ -134,13 +134,16 @@ impl Selection {
     pub(in crate::router) fn decode_extensions(mut self, cursor: &mut Cursor<'_>) -> Option<Self> {
         self.memberships = read_many(cursor, |cursor| {
             let pointer = read_pointer(cursor)?;
-            let new = match cursor.u8()? {
+            let code = cursor.u8()?;
+            let new = match code & !INFERRED_TIME {
                 CONTAINS => MembershipTest::contains,
                 ONE_OF => MembershipTest::one_of,
                 CONTAINS_ANY => MembershipTest::contains_any,
                 _ => return None,
             };
-            new(pointer, read_text(cursor)?).ok()
+            let test = new(pointer, read_text(cursor)?).ok()?;
+            let test = if code & INFERRED_TIME == 0 { test } else { test.inferring_time() };
+            (membership_code(&test) == code).then_some(test)
         })?;
 
         if read_bool(cursor)? {
@@ -164,8 +167,7 @@ impl Selection {
         let mut fields = Vec::new();
         for _ in 0..cursor.varint()? {
             let pointer = read_pointer(cursor)?;
-            let test = Test::from_code(cursor.u8()?)?;
-            tests.push(FieldTest::new(pointer, test, read_text(cursor)?).ok()?);
+            tests.push(FieldTest::from_code(pointer, cursor.u8()?, read_text(cursor)?)?);
         }
         for _ in 0..cursor.varint()? {
             fields.push(read_pointer(cursor)?);
@@ -185,13 +187,14 @@ impl Selection {
 }
 
 fn membership_code(test: &MembershipTest) -> u8 {
-    if test.is_contains_any() {
+    let kind = if test.is_contains_any() {
         CONTAINS_ANY
     } else if test.is_one_of() {
         ONE_OF
     } else {
         CONTAINS
-    }
+    };
+    kind | if test.has_inferred_time() { INFERRED_TIME } else { 0 }
 }
 
 fn put_pointers(buffer: &mut Vec<u8>, pointers: &[Pointer]) {

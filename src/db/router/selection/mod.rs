@@ -8,7 +8,8 @@ use std::fmt;
 use kvstore_core::cluster::INDEX_FIELDS_MAX;
 use kvstore_core::types::Value;
 use kvstore_json::{
-    Collation, Field, FieldTest, MembershipTest, Pointer, SORT_KEY_BYTES_MAX, project, select,
+    Collation, Field, FieldTest, MembershipTest, Pointer, SORT_KEY_BYTES_MAX, is_time, project,
+    select,
 };
 
 use super::Aggregation;
@@ -153,6 +154,22 @@ impl Selection {
             *field = field.clone().with_collation(collation(field.pointer()));
         }
         Self { ignore_case, as_time, ..self }
+    }
+
+    /// Makes each test whose operand is a time compare instants, unless its pointer has a collation.
+    /// The ordering is unaffected, because it must match an existing index.
+    #[must_use]
+    pub fn inferring_times(mut self) -> Self {
+        self.tests = self.tests.into_iter().map(FieldTest::inferring_time).collect();
+        self.memberships =
+            self.memberships.into_iter().map(MembershipTest::inferring_time).collect();
+        self
+    }
+
+    /// True if an operand of a test is a time.
+    pub fn has_time_operand(&self) -> bool {
+        self.tests.iter().any(|test| is_time(test.operand().as_bytes()))
+            || self.memberships.iter().flat_map(MembershipTest::operands).any(is_time)
     }
 
     /// Returns how the strings at `pointer` compare.

@@ -270,7 +270,12 @@ fn changes_expiry(txn: &Txn) -> bool {
     txn.operations.iter().chain(&txn.otherwise).any(|operation| match operation {
         Operation::Put { ttl, .. } => ttl.is_some(),
         Operation::Update { update, .. } => {
-            matches!(**update, Update::Touch { .. } | Update::Add { ttl: Some(_), .. })
+            matches!(
+                **update,
+                Update::Touch { .. }
+                    | Update::Add { ttl: Some(_), .. }
+                    | Update::AddFields { ttl: Some(_), .. }
+            )
         }
         Operation::Delete { .. } | Operation::Get { .. } | Operation::Add { .. } => false,
     })

@@ -16,7 +16,7 @@ use super::expiry::TOLERANCE_MS;
 use super::requests::{condition, get, put, store, txn};
 use super::{Profile, Step, Workload};
 
-const LOCK: &str = "lock/holder";
+pub(super) const LOCK: &str = "lock/holder";
 const TTL_MS: u64 = 1_000;
 
 pub(super) struct FencedLock;

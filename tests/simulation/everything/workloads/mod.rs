@@ -19,6 +19,7 @@ mod exactly_once;
 mod expiry;
 mod expiry_at_switch;
 mod fenced_lock;
+mod field_adds;
 mod full_disk;
 mod indexes;
 mod key_groups;
@@ -27,6 +28,7 @@ mod leader_moves;
 mod leases;
 mod ledger;
 mod lists;
+mod lock_queue;
 mod logouts;
 mod metadata;
 mod one_shard;
@@ -120,6 +122,8 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(pipelines::Pipelines));
         workloads.push(Box::new(logouts::Logouts::default()));
         workloads.push(Box::new(ledger::Ledger::new(3_000)));
+        workloads.push(Box::new(field_adds::FieldAdds));
+        workloads.push(Box::new(lock_queue::LockQueue));
     }
     workloads
 }

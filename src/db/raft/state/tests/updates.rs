@@ -126,6 +126,11 @@ pub(super) fn add(pointer: Option<&str>, seconds: u32) -> Update {
     Update::Add { by: 1, pointer, ttl: TtlSeconds::new(seconds), bytes_max: 64 }
 }
 
+pub(super) fn add_fields(pointers: &[&str]) -> Update {
+    let adds = pointers.iter().map(|text| (Pointer::parse(text).expect("a pointer"), 1)).collect();
+    Update::AddFields { adds, ttl: None, bytes_max: 64 }
+}
+
 pub(super) fn equals(pointer: &str, operand: &str) -> Predicate {
     let pointer = Pointer::parse(pointer).expect("a pointer");
     Predicate::Field(FieldTest::new(pointer, Test::Equal, operand).expect("a test").into())

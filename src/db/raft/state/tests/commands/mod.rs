@@ -369,13 +369,14 @@ impl Generator {
     }
 
     fn update(&mut self, key: Key) -> Operation {
-        let update = match self.random.random_range(0..9) {
+        let update = match self.random.random_range(0..10) {
             0 | 1 => Update::Touch { ttl: self.ttl() },
             2 if self.random.random() => Update::Replace { value: self.value() },
             2 => Update::ReplaceExisting { value: self.value() },
             3 | 4 => Update::PutLeased { value: self.value(), lease: self.lease() },
             5 => updates::merge(r#"{"n": 1, "copy": null}"#, self.random.random()),
             6 => updates::json_patch(r#"[{"op": "copy", "from": "", "path": "/copy"}]"#),
+            9 => updates::add_fields(&["/n", "/m", "/n"]),
             number => updates::add((number == 7).then_some("/n"), self.random.random_range(0..3)),
         };
         Operation::Update { key, if_version: self.version(), update: Box::new(update) }
