@@ -12,7 +12,8 @@ pub mod tls;
 
 pub use kvstore_client::Endpoint;
 pub use kvstore_client::raw::{
-    BackupFile, Client, Failure, Lease, Lock, LockWatch, RollbackPlan, Scan, Watch, connect,
+    BackupFile, Client, Failure, Lease, Lock, LockWatch, Release, RollbackPlan, Scan, Watch,
+    connect,
 };
 
 pub use self::channel::{ChannelClosed, KeepAlive, open, open_over, root};

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use kvstore_net::{self as net, Failure};
+use kvstore_net::{self as net, Failure, Release};
 use kvstore_tools::args::{Connection, duration, ttl};
 use kvstore_tools::error::{Error, Result};
 use kvstore_tools::output::print_message;
@@ -126,12 +126,19 @@ impl Lock {
             (status, None) => match status.code() {
                 Some(code) => {
                     let election = Duration::from_secs(default_ttl.into()) / 2;
-                    if let Err(failure) = Box::pin(release(lock, election, &mut signals)).await {
+                    let released = Box::pin(release(lock, election, &mut signals)).await;
+                    if let Err(failure) = &released {
                         print_message(&format!(
                             "cannot release the lock {name:?}, so it is left to expire: {failure}"
                         ));
                     }
-                    return exit_with(code);
+
+                    if code != 0 || !matches!(released, Ok(Release::AlreadyLost)) {
+                        return exit_with(code);
+                    }
+                    format!(
+                        "lost the lock {name:?} before the command ended, so another holder may have run"
+                    )
                 }
                 None => format!(
                     "the supervisor process was killed ({status}), so the command may still be running; the lock {name:?} is left to expire"
@@ -148,10 +155,13 @@ async fn release(
     lock: net::Lock,
     election: Duration,
     signals: &mut Signals,
-) -> Result<(), Failure> {
+) -> Result<Release, Failure> {
     let deadline = Instant::now() + election;
     let lease = lock.lease().clone();
-    let Err(failure) = lock.release().await else { return Ok(()) };
+    let failure = match lock.release().await {
+        Ok(outcome) => return Ok(outcome),
+        Err(failure) => failure,
+    };
 
     let revoke = async {
         while lease.clone().revoke().await.is_err() {
@@ -159,7 +169,7 @@ async fn release(
         }
     };
     tokio::select! {
-        () = revoke => Ok(()),
+        () = revoke => Ok(Release::Revoked),
         () = sleep_until(deadline) => Err(failure),
         _ = signals.next() => Err(failure),
     }

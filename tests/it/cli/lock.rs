@@ -100,7 +100,8 @@ async fn paused_holder_is_fenced_off() {
 async fn exit_code_is_passed_on_and_the_lock_is_released() {
     let node = TestNode::start().await;
     let nested = r#""$KV" config >/dev/null && "$KV" put mine 1 --lease "$KVSTORE_LOCK_LEASE""#;
-    for (script, code) in [("exit 7", 7), ("kill -9 $$", 137), (nested, 0)] {
+    let unnoticed_loss = r#""$KV" delete "$KVSTORE_LOCK_KEY""#;
+    for (script, code) in [("exit 7", 7), ("kill -9 $$", 137), (nested, 0), (unnoticed_loss, 125)] {
         let mut holder = Running::start(&node, "lock l --ttl 1h --wait 0 -- sh -c", &[script]);
         assert_eq!(holder.code().await, Some(code), "{script}");
     }

@@ -83,6 +83,6 @@ impl BatchGet {
 
     async fn send(self) -> Result<Vec<Entry>> {
         let response = self.call.client()?.batch_get(self.message).await?;
-        Ok(response.items.into_iter().map(Entry).collect())
+        Ok(response.items.into_iter().map(Entry::new).collect())
     }
 }

@@ -76,13 +76,22 @@ impl OpenCache {
         self
     }
 
-    /// Ignores each value that [`Entry::json_strict`] cannot read as a `T`, and passes the error to
-    /// `on_invalid`. The key keeps its last valid entry, if it had one.
+    /// Ignores each value that is not a `T`, and logs a warning. The key keeps its last valid entry, if
+    /// it had one.
+    pub fn of<T: DeserializeOwned>(self) -> Self {
+        let warn = |error: Error| tracing::warn!(%error, "the cache ignores an invalid value");
+        self.accepting(move |entry| entry.json::<T>().map_err(warn).is_ok())
+    }
+
+    /// Like [`Self::of`], but reads with [`Entry::json_strict`], and passes the error to `on_invalid`.
     pub fn validate<T: Serialize + DeserializeOwned + PartialEq>(
-        mut self,
+        self,
         on_invalid: impl Fn(Error) + Send + Sync + 'static,
     ) -> Self {
-        let is_valid = move |entry: &Entry| entry.json_strict::<T>().map_err(&on_invalid).is_ok();
+        self.accepting(move |entry| entry.json_strict::<T>().map_err(&on_invalid).is_ok())
+    }
+
+    fn accepting(mut self, is_valid: impl Fn(&Entry) -> bool + Send + Sync + 'static) -> Self {
         self.limits.validator = Some(Validator(Arc::new(is_valid)));
         self
     }
@@ -105,7 +114,7 @@ impl OpenCache {
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let flags = client
     ///     .cache("flags/")
-    ///     .validate::<bool>(|error| eprintln!("ignoring a flag: {error}"))
+    ///     .of::<bool>()
     ///     .on_change(|_cache, change| {
     ///         if let Some(entry) = &change.current {
     ///             println!("{} is {}", change.key, entry.json::<bool>()?);
@@ -160,8 +169,8 @@ impl OpenCache {
 /// An in-memory copy of the keys under a prefix. Clones share the copy, and dropping the last clone
 /// closes its watch.
 ///
-/// The cache is eventually consistent, even for the client's own writes, and a reader may see part of
-/// a cross-shard transaction. During an outage, it serves its last state; see [`Self::age`].
+/// The cache is eventually consistent, even for the client's own writes, but it applies each
+/// transaction as a whole. During an outage, it serves its last state; see [`Self::age`].
 ///
 /// The cache never evicts. After a final error, such as a revoked permission or an exceeded size limit
 /// (reason `CACHE_TOO_LARGE`), every read fails with that error.

@@ -28,7 +28,7 @@ impl CacheChange {
     pub(super) fn new(previous: Option<&Arc<Entry>>, current: Option<&Arc<Entry>>) -> Option<Self> {
         if let (Some(previous), Some(current)) = (previous, current)
             && previous.version() == current.version()
-            && previous.0.content == current.0.content
+            && previous.item.content == current.item.content
         {
             return None;
         }

@@ -85,7 +85,7 @@ impl ChangeQueue {
         let before = self.changes.len();
         for event in message.events {
             let kind = event.kind();
-            let entry = Entry(event.item.ok_or_else(|| Error::unexpected("watch event"))?);
+            let entry = Entry::new(event.item.ok_or_else(|| Error::unexpected("watch event"))?);
             let position = (entry.version(), kind == EventKind::Expired);
             if self.latest.get(entry.key()).is_some_and(|latest| position <= *latest) {
                 continue;

@@ -52,6 +52,8 @@ pub enum ErrorKind {
     /// The write would add data to a tenant that has reached its quota; see [`Error::tenant`].
     /// Nothing was written, and the client does not retry.
     QuotaExceeded,
+    /// A lock was lost during the work that it protects, so another holder may have run.
+    LockLost,
 }
 
 /// The final error of a call, after all retries.
@@ -106,6 +108,18 @@ impl Error {
         Failure::new(code, reason, message.into(), false).into()
     }
 
+    /// Returns an ABORTED error whose metadata names `key`.
+    pub(super) fn aborted(reason: &str, key: &str, message: String) -> Self {
+        let mut failure = Failure::new(Code::Aborted, reason, message, false);
+        failure.metadata.insert("key".to_owned(), key.to_owned());
+        failure.into()
+    }
+
+    pub(super) fn lock_lost(name: &str) -> Self {
+        let message = format!("the lock {name:?} was lost, so another holder may have run");
+        Self::aborted("LOCK_LOST", name, message)
+    }
+
     pub(super) fn invalid(reason: &str, message: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, reason, message)
     }
@@ -132,6 +146,7 @@ impl From<Failure> for Error {
             (_, "KEY_NOT_FOUND") => ErrorKind::KeyNotFound,
             (_, "FIELD_NOT_FOUND") => ErrorKind::FieldNotFound,
             (_, "LEASE_NOT_FOUND") => ErrorKind::LeaseNotFound,
+            (_, "LOCK_LOST") => ErrorKind::LockLost,
             (_, "PATCH_FAILED") => ErrorKind::PatchFailed,
             (_, "CLIENT_CLOSED") => ErrorKind::Closed,
             _ if failure.is_unsupported() => ErrorKind::Unsupported,

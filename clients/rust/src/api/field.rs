@@ -34,8 +34,8 @@ impl From<pb::FieldTest> for FieldTest {
     }
 }
 
-/// A test for [`Client::query`](crate::Client::query): a [`FieldTest`] or a membership test. It is a
-/// separate type because other calls cannot test membership.
+/// A [`FieldTest`] or a membership test. It is a separate type because watches, folder listings and
+/// transaction conditions cannot test membership.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct QueryTest(pub(super) Result<AnyTest>);

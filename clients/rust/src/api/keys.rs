@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::request::{Call, awaitable, encode, options, seconds};
+use super::request::{Call, awaitable, options, seconds, unchanged_version};
+use super::update::Written;
 use super::{Client, Entry, Result};
 use crate::proto::v1 as pb;
 use crate::proto::v1::put_request::Content;
@@ -32,7 +33,8 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub fn put(&self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Put {
-        self.put_content(key.into(), encode(value).map(Content::Value))
+        let (text, written) = Written::encode(value);
+        Put { written: Some(written), ..self.put_content(key.into(), text.map(Content::Value)) }
     }
 
     /// Like [`Self::put`], but stores JSON text byte for byte.
@@ -61,7 +63,7 @@ impl Client {
     fn put_content(&self, key: String, content: Result<Content>) -> Put {
         let mut call = self.call();
         let content = call.check(content);
-        Put { call, message: pb::PutRequest { key, content, ..Default::default() } }
+        Put { call, written: None, message: pb::PutRequest { key, content, ..Default::default() } }
     }
 }
 
@@ -101,12 +103,32 @@ impl Get {
 pub struct Put {
     pub(super) call: Call,
     pub(super) message: pb::PutRequest,
+    /// Present if the content is a serialized value, which an update may extend.
+    written: Option<Written>,
 }
 
 awaitable!(Put => u64);
 
 impl Put {
     options!(ttl, keep_ttl, lease, if_version, comment, request_id, timeout);
+
+    /// Fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch) unless the key is as a get
+    /// returned it: at the entry's version, or still missing for `None`.
+    ///
+    /// The put keeps the members that the type of [`Entry::json`] does not know, and the digits of
+    /// unchanged numbers. Where it cannot, it fails with
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument).
+    pub fn if_unchanged<'a>(mut self, entry: impl Into<Option<&'a Entry>>) -> Self {
+        let entry = entry.into();
+        self.message.if_version = self.call.check(unchanged_version(&self.message.key, entry));
+
+        if let Some((entry, written)) = entry.zip(self.written.take())
+            && let Some(Content::Value(text)) = &mut self.message.content
+        {
+            self.call.check(written.merge(entry, text));
+        }
+        self
+    }
 
     /// Fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if the key exists.
     pub fn if_absent(self) -> Self {
@@ -135,7 +157,7 @@ pub struct Delete {
 awaitable!(Delete => bool);
 
 impl Delete {
-    options!(if_version, comment, request_id, timeout);
+    options!(if_version, if_unchanged, comment, request_id, timeout);
 
     async fn send(self) -> Result<bool> {
         Ok(self.call.client()?.delete(self.message).await?.deleted)
@@ -153,7 +175,7 @@ pub struct Touch {
 awaitable!(Touch => u64);
 
 impl Touch {
-    options!(if_version, request_id, timeout);
+    options!(if_version, if_unchanged, request_id, timeout);
 
     async fn send(self) -> Result<u64> {
         Ok(self.call.client()?.touch(self.message).await?.version)

@@ -7,23 +7,20 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::request::{awaitable, encode, seconds};
-use super::{Client, Condition, Error, Lease, Result};
-use crate::raw;
+use super::{Client, Condition, Error, Lease, Result, Transaction};
+use crate::raw::{self, Release};
 
 impl Client {
     /// Waits for the lock `name`, which is a key. Locks are not reentrant, and waiters are not served
     /// in order. Cancelling the wait revokes its lease in the background.
     ///
     /// ```
-    /// # use kvstore_client::Op;
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
     /// let lock = client.lock("locks/report").await?;
     /// assert!(client.try_lock("locks/report").await?.is_none());
     ///
-    /// // The guard rejects the write if the lock has been lost.
-    /// let write = client.txn().when(lock.guard()).then(Op::put("report", "done")).await?;
-    /// assert!(write.succeeded);
-    /// lock.release().await?;
+    /// // Both calls fail with `LockLost` if another holder may have run.
+    /// lock.hold(async |lock| lock.transact(|t| async move { t.put("report", "done") }).await).await?;
     /// # Ok(()) });
     /// ```
     pub fn lock(&self, name: impl Into<String>) -> AcquireLock {
@@ -72,7 +69,10 @@ impl TryLock {
         };
 
         let lock = self.client.raw.lock(&self.name, &value, ttl, give_up).await?;
-        Ok(lock.map(|raw| Lock { lease: Lease::start(raw.lease().clone(), raw.keep_alive()), raw }))
+        Ok(lock.map(|raw| {
+            let lease = Lease::start(raw.lease().clone(), raw.keep_alive());
+            Lock { client: self.client, raw, lease }
+        }))
     }
 }
 
@@ -122,6 +122,7 @@ impl AcquireLock {
 #[derive(Debug)]
 #[must_use = "dropping the handle releases the lock"]
 pub struct Lock {
+    client: Client,
     raw: raw::Lock,
     lease: Lease,
 }
@@ -142,9 +143,46 @@ impl Lock {
         &self.lease
     }
 
+    /// Runs [`Client::transact`] with the lock's guard. If the lock has been lost, nothing is written, and
+    /// the call fails with [`LockLost`](crate::ErrorKind::LockLost).
+    pub async fn transact<T, E, F>(&self, function: impl FnMut(Transaction) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: From<Error>,
+    {
+        self.client.transact_guarded(Some(self.raw.guard()), function).await
+    }
+
+    /// Runs `work`, and then releases the lock. If the lock is lost before that, `work` is cancelled, and
+    /// the call fails with [`LockLost`](crate::ErrorKind::LockLost). An error of `work` takes precedence.
+    pub async fn hold<T, E: From<Error>>(
+        self,
+        work: impl AsyncFnOnce(&Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let outcome = tokio::select! {
+            biased;
+            () = self.lease.lost() => None,
+            outcome = work(&self) => Some(outcome),
+        };
+
+        let lost = Error::lock_lost(&self.raw.guard().key);
+        let is_lease_lost = self.lease.is_lost();
+        let released = self.lease.end_with(Box::pin(self.raw.release())).await;
+
+        let value = outcome.ok_or_else(|| lost.clone())??;
+        match released {
+            Ok(Release::Deleted) => Ok(value),
+            Ok(Release::AlreadyLost) => Err(lost.into()),
+            _ if is_lease_lost => Err(lost.into()),
+            Ok(Release::Revoked) => Ok(value),
+            Err(failure) => Err(Error::from(failure).into()),
+        }
+    }
+
     /// Releases the lock. Releasing a lost lock succeeds, and does not affect the next holder.
     pub async fn release(self) -> Result<()> {
-        Ok(self.lease.end_with(Box::pin(self.raw.release())).await?)
+        self.lease.end_with(Box::pin(self.raw.release())).await?;
+        Ok(())
     }
 
     /// Gives up a leadership. This is the same as [`Self::release`].

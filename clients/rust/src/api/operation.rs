@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::request::{ArgumentError, encode, options, seconds, unchanged_version};
+use super::update::Written;
 use super::{Entry, FieldTest, Result};
 use crate::proto::v1 as pb;
 use crate::proto::v1::condition::Test;
@@ -84,7 +85,8 @@ impl Op {
 
     /// Stores `value` as a JSON document.
     pub fn put(key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> PutOp {
-        PutOp::new(key.into(), encode(value).map(Content::Value))
+        let (text, written) = Written::encode(value);
+        PutOp { written: Some(written), ..PutOp::new(key.into(), text.map(Content::Value)) }
     }
 
     /// Stores JSON text byte for byte.
@@ -141,6 +143,8 @@ impl Op {
 pub struct PutOp {
     error: ArgumentError,
     message: pb::PutOperation,
+    /// Present if the content is a serialized value, which an update may extend.
+    written: Option<Written>,
 }
 
 impl From<PutOp> for Op {
@@ -161,11 +165,15 @@ impl PutOp {
     fn new(key: String, content: Result<Content>) -> Self {
         let mut error = ArgumentError::default();
         let content = error.check(content);
-        Self { error, message: pb::PutOperation { key, content, ..Default::default() } }
+        Self {
+            error,
+            written: None,
+            message: pb::PutOperation { key, content, ..Default::default() },
+        }
     }
 
-    pub(super) fn into_message(self) -> Result<pb::PutOperation> {
-        self.error.or(self.message)
+    pub(super) fn into_parts(self) -> Result<(pb::PutOperation, Option<Written>)> {
+        self.error.or((self.message, self.written))
     }
 }
 
@@ -195,6 +203,10 @@ impl AddOp {
         self.message.ttl = self.error.check(seconds(ttl));
         self
     }
+
+    pub(super) fn into_message(self) -> Result<pb::AddOperation> {
+        self.error.or(self.message)
+    }
 }
 
 /// The builder of [`Op::merge_patch`].
@@ -218,5 +230,27 @@ impl PatchOp {
         let mut error = ArgumentError::default();
         let patch = error.check(patch);
         Self { error, message: pb::PatchOperation { key, patch, create: false } }
+    }
+}
+
+/// An operation that [`Transaction::write`](crate::Transaction::write) can buffer.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum WriteOp {
+    /// A put.
+    Put(PutOp),
+    /// An add.
+    Add(AddOp),
+}
+
+impl From<PutOp> for WriteOp {
+    fn from(put: PutOp) -> Self {
+        Self::Put(put)
+    }
+}
+
+impl From<AddOp> for WriteOp {
+    fn from(add: AddOp) -> Self {
+        Self::Add(add)
     }
 }

@@ -59,7 +59,7 @@ pub struct Patch {
 awaitable!(Patch => u64);
 
 impl Patch {
-    options!(create, if_version, comment, request_id, timeout);
+    options!(create, if_version, if_unchanged, comment, request_id, timeout);
 
     async fn send(self) -> Result<u64> {
         Ok(self.call.client()?.patch(self.message).await?.version)

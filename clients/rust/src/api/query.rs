@@ -7,7 +7,7 @@ use super::{Client, Entry, Error, QueryTest, Result, ResultStream};
 use crate::proto::v1 as pb;
 
 impl Client {
-    /// Like [`Self::range`], but can also order by fields and test membership.
+    /// Like [`Self::range`], but can also order by fields, ignore case and explain its plan.
     ///
     /// ```
     /// # use futures::TryStreamExt;
@@ -27,7 +27,7 @@ impl Client {
         Query { call: self.call(), message: pb::QueryRequest::default(), limit: None }
     }
 
-    /// Like [`Self::count`], but with the tests of [`Self::query`].
+    /// Like [`Self::count`], but with the options of [`Self::query`].
     pub fn query_count(&self) -> QueryCount {
         let message = pb::QueryRequest { count_only: true, ..Default::default() };
         QueryCount { call: self.call(), message }
@@ -63,9 +63,8 @@ macro_rules! selection {
             self
         }
 
-        /// Compares the RFC 3339 strings at these JSON Pointers, and at those of earlier calls, as
-        /// instants. An operand is such a string, a [`Timestamp`](crate::Timestamp), or another
-        /// type that serializes as one.
+        /// Orders and totals the RFC 3339 strings at these JSON Pointers, and at those of earlier calls,
+        /// as instants. A test whose operand is a time needs no option.
         pub fn as_time(mut self, pointers: impl IntoIterator<Item = impl Into<String>>) -> Self {
             self.message.as_time.extend(pointers.into_iter().map(Into::into));
             self
@@ -126,7 +125,7 @@ impl Query {
             }
 
             let has_more = !query.message.page_token.is_empty() && query.limit != Some(0);
-            Ok((page.items.into_iter().map(Entry).collect(), has_more.then_some(query)))
+            Ok((page.items.into_iter().map(Entry::new).collect(), has_more.then_some(query)))
         })
     }
 
@@ -152,7 +151,7 @@ impl Query {
     pub async fn page(mut self, token: impl Into<String>) -> Result<QueryPage> {
         self.message.page_token = token.into();
         let page = self.next_page().await?;
-        let entries = page.items.into_iter().map(Entry).collect();
+        let entries = page.items.into_iter().map(Entry::new).collect();
         Ok(QueryPage { entries, next_page_token: page.next_page_token })
     }
 
@@ -229,16 +228,21 @@ impl QueryCount {
     ordering!();
     options!(bounds, consistency, timeout);
 
-    async fn send(mut self) -> Result<u64> {
-        let client = self.call.client()?;
-        let mut total = 0;
-        loop {
-            let page = client.query(self.message.clone()).await?;
-            total += page.count;
-            if page.next_page_token.is_empty() {
-                return Ok(total);
-            }
-            self.message.page_token = page.next_page_token;
+    async fn send(self) -> Result<u64> {
+        count_pages(self.call, self.message).await
+    }
+}
+
+/// Adds up the pages of a query with `count_only`.
+pub(super) async fn count_pages(call: Call, mut query: pb::QueryRequest) -> Result<u64> {
+    let client = call.client()?;
+    let mut total = 0;
+    loop {
+        let page = client.query(query.clone()).await?;
+        total += page.count;
+        if page.next_page_token.is_empty() {
+            return Ok(total);
         }
+        query.page_token = page.next_page_token;
     }
 }

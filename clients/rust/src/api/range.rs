@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::field::AnyTest;
+use super::query::count_pages;
 use super::request::{Call, awaitable, options};
-use super::{Client, Entry, Result, ResultStream};
+use super::{Client, Entry, QueryTest, Result, ResultStream};
 use crate::proto::v1 as pb;
 
 /// The server's default page size. A larger limit is not sent as the page size, because it could
@@ -29,7 +31,12 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub fn range(&self) -> Range {
-        Range { call: self.call(), message: pb::RangeRequest::default(), limit: None }
+        Range {
+            call: self.call(),
+            message: pb::RangeRequest::default(),
+            membership: Vec::new(),
+            limit: None,
+        }
     }
 
     /// Reads the same entries as [`Self::range`] from one state of the store, as for an export.
@@ -37,7 +44,12 @@ impl Client {
     /// A linearizable scan with several pages reads a snapshot, which lasts while entries are consumed. If
     /// the snapshot is lost, for example in a restart, the scan fails with the reason `SNAPSHOT_GONE`.
     pub fn scan(&self) -> Scan {
-        Scan { call: self.call(), message: pb::RangeRequest::default(), limit: None }
+        Scan {
+            call: self.call(),
+            message: pb::RangeRequest::default(),
+            membership: Vec::new(),
+            limit: None,
+        }
     }
 
     /// Lists one folder level. Keys that contain `delimiter` after `prefix` are reported as their
@@ -54,7 +66,7 @@ impl Client {
 
     /// Counts the keys in a range.
     pub fn count(&self) -> Count {
-        Count { call: self.call(), message: pb::CountRequest::default() }
+        Count { call: self.call(), message: pb::CountRequest::default(), membership: Vec::new() }
     }
 
     /// Deletes the keys in a range, and returns their number. The deletion is not atomic, and the
@@ -64,17 +76,34 @@ impl Client {
     }
 }
 
+/// Defines the filter of a builder that calls Query if it has membership tests.
+macro_rules! any_filter {
+    () => {
+        /// Selects only the documents that pass this test, and the tests of earlier calls.
+        pub fn filter(mut self, test: impl Into<QueryTest>) -> Self {
+            match self.call.check(test.into().0) {
+                Some(AnyTest::Field(test)) => self.message.filter.push(test),
+                Some(AnyTest::Membership(test)) => self.membership.push(test),
+                None => {}
+            }
+            self
+        }
+    };
+}
+
 /// The builder of [`Client::range`].
 #[derive(Debug, Clone)]
 #[must_use = "call `stream` to read the results"]
 pub struct Range {
     call: Call,
     message: pb::RangeRequest,
+    membership: Vec<pb::MembershipTest>,
     limit: Option<u64>,
 }
 
 impl Range {
-    options!(prefix, bounds, filter, projection, reverse, limit, page_size, consistency, timeout);
+    any_filter!();
+    options!(prefix, bounds, projection, reverse, limit, page_size, consistency, timeout);
 
     /// Returns the entries.
     pub fn stream(self) -> ResultStream<Entry> {
@@ -100,7 +129,7 @@ impl Range {
     ) -> Result<Vec<T>> {
         let request =
             pb::RangeRequest { limit: page_limit(self.limit, size), ..self.message.clone() };
-        let mut page = self.call.clone().client()?.range(request).await?;
+        let mut page = self.fetch(request).await?;
         self.message.page_token = std::mem::take(&mut page.next_page_token);
 
         let mut items = items(page, self.message.reverse);
@@ -111,6 +140,30 @@ impl Range {
         Ok(items)
     }
 
+    async fn fetch(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
+        let client = self.call.clone().client()?;
+        if self.membership.is_empty() {
+            return Ok(client.range(request).await?);
+        }
+
+        let query = pb::QueryRequest {
+            start_key: request.start_key,
+            end_key: request.end_key,
+            prefix: request.prefix.unwrap_or_default(),
+            filter: request.filter,
+            membership: self.membership.clone(),
+            fields: request.fields,
+            keys_only: request.keys_only,
+            reverse: request.reverse,
+            limit: request.limit,
+            page_token: request.page_token,
+            consistency: request.consistency,
+            ..Default::default()
+        };
+        let pb::QueryResponse { items, next_page_token, .. } = client.query(query).await?;
+        Ok(pb::RangeResponse { items, next_page_token, ..Default::default() })
+    }
+
     /// True if another page follows the page that was read last.
     fn has_more(&self) -> bool {
         !self.message.page_token.is_empty() && self.limit != Some(0)
@@ -118,7 +171,7 @@ impl Range {
 }
 
 fn entries_of(page: pb::RangeResponse, _reverse: bool) -> Vec<Entry> {
-    page.items.into_iter().map(Entry).collect()
+    page.items.into_iter().map(Entry::new).collect()
 }
 
 /// Returns the limit of the next page, given the number of results that are still wanted.
@@ -133,11 +186,13 @@ pub(super) fn page_limit(left: Option<u64>, page_size: Option<u32>) -> Option<u3
 pub struct Scan {
     call: Call,
     message: pb::RangeRequest,
+    membership: Vec<pb::MembershipTest>,
     limit: Option<u64>,
 }
 
 impl Scan {
-    options!(prefix, bounds, filter, projection, reverse, limit, consistency);
+    any_filter!();
+    options!(prefix, bounds, projection, reverse, limit, consistency);
 
     /// Limits the duration of the whole scan.
     pub fn timeout(mut self, timeout: Duration) -> Self {
@@ -154,8 +209,8 @@ impl Scan {
     }
 
     fn entries(self) -> ResultStream<Entry> {
-        let Self { call, message, limit } = self;
-        let range = Range { call, message, limit };
+        let Self { call, message, membership, limit } = self;
+        let range = Range { call, message, membership, limit };
         let scan = Box::new(RunningScan { range, ready: VecDeque::new(), last_read: None });
         ResultStream::unfold(scan, |mut scan| async move {
             Ok(scan.next().await?.map(|entry| (entry, scan)))
@@ -251,8 +306,8 @@ impl ListFolder {
     /// Returns the entries and the common prefixes, merged in key order.
     pub fn stream(self) -> ResultStream<FolderItem> {
         let Self { call, message, limit } = self;
-        Range { call, message, limit }.pages(|page, reverse| {
-            let entries = page.items.into_iter().map(Entry).map(FolderItem::Entry);
+        Range { call, message, membership: Vec::new(), limit }.pages(|page, reverse| {
+            let entries = page.items.into_iter().map(Entry::new).map(FolderItem::Entry);
             let mut items: Vec<_> =
                 entries.chain(page.prefixes.into_iter().map(FolderItem::Prefix)).collect();
             items.sort_by(|a, b| a.name().cmp(b.name()));
@@ -270,15 +325,32 @@ impl ListFolder {
 pub struct Count {
     call: Call,
     message: pb::CountRequest,
+    membership: Vec<pb::MembershipTest>,
 }
 
 awaitable!(Count => u64);
 
 impl Count {
-    options!(prefix, bounds, filter, consistency, timeout);
+    any_filter!();
+    options!(prefix, bounds, consistency, timeout);
 
     async fn send(self) -> Result<u64> {
-        Ok(self.call.client()?.count(self.message).await?)
+        let Self { call, message, membership } = self;
+        if membership.is_empty() {
+            return Ok(call.client()?.count(message).await?);
+        }
+
+        let query = pb::QueryRequest {
+            start_key: message.start_key,
+            end_key: message.end_key,
+            prefix: message.prefix.unwrap_or_default(),
+            filter: message.filter,
+            membership,
+            consistency: message.consistency,
+            count_only: true,
+            ..Default::default()
+        };
+        count_pages(call, query).await
     }
 }
 

@@ -98,7 +98,7 @@ pub(super) fn encode(value: &(impl Serialize + ?Sized)) -> Result<String> {
     serde_json::to_string(&Finite(value)).map_err(encoding_error)
 }
 
-fn encoding_error(cause: serde_json::Error) -> Error {
+pub(super) fn encoding_error(cause: serde_json::Error) -> Error {
     Error::invalid("INVALID_JSON", format!("cannot encode the value as JSON: {cause}"))
 }
 
@@ -159,7 +159,8 @@ macro_rules! options {
             self.message.if_version = Some(version);
             self
         }
-
+    };
+    (@ if_unchanged) => {
         /// Fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch) unless the key is as a
         /// get returned it: at the entry's version, or still missing for `None`.
         pub fn if_unchanged<'a>(mut self, entry: impl Into<Option<&'a crate::Entry>>) -> Self {

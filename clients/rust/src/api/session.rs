@@ -144,5 +144,5 @@ session_request!(Touch: Ok(Response::Touch(touch)) => touch.version);
 session_request!(Patch: Ok(Response::Patch(patch)) => patch.version);
 session_request!(BatchPut: Ok(Response::BatchPut(batch)) => batch.count);
 session_request!(BatchGet:
-    Ok(Response::BatchGet(batch)) => batch.items.into_iter().map(Entry).collect()
+    Ok(Response::BatchGet(batch)) => batch.items.into_iter().map(Entry::new).collect()
 );

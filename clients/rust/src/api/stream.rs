@@ -69,7 +69,7 @@ impl ResultStream<Entry> {
         ResultStream::unfold(self, |mut entries| async move {
             let Some(entry) = entries.try_next().await? else { return Ok(None) };
             let document = entry.json()?;
-            Ok(Some(((entry.0.key, document), entries)))
+            Ok(Some(((entry.item.key, document), entries)))
         })
     }
 }

@@ -1,13 +1,14 @@
 //! Strict reads and writes, which fail instead of changing a value. See `clients/SPECIFICATION.md`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
-use serde_json::value::RawValue;
 
 use super::finite::Finite;
+use super::json_text::{self, decimal, elements, is_empty, pointer_step};
 use super::{Entry, Error, Result};
 
 /// Wraps the value of any write, which then fails unless the value would read back equal.
@@ -67,8 +68,7 @@ struct Change {
 
 impl Change {
     fn within(self, name: &str) -> Self {
-        let name = name.replace('~', "~0").replace('/', "~1");
-        Self { pointer: format!("/{name}{}", self.pointer), ..self }
+        Self { pointer: pointer_step(name) + &self.pointer, ..self }
     }
 }
 
@@ -80,8 +80,8 @@ fn find_change(stored: &str, written: &str) -> Option<Change> {
     if let (Some(stored), Some(written)) = (members(stored), members(written)) {
         return stored.iter().find_map(|(name, member)| {
             let change = match written.get(name) {
-                Some(other) => find_change(member.get(), other.get()),
-                None if is_empty(member.get()) => None,
+                Some(other) => find_change(member, other),
+                None if is_empty(member) => None,
                 None => Some(Change {
                     pointer: String::new(),
                     problem: "the type would drop this member; correct its name, or add the field",
@@ -113,41 +113,8 @@ fn find_changed_element(stored: &[&str], written: &[&str]) -> Option<Change> {
     })
 }
 
-fn members(json: &str) -> Option<BTreeMap<String, &RawValue>> {
-    serde_json::from_str(json).ok()
-}
-
-fn elements(json: &str) -> Option<Vec<&str>> {
-    let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-    Some(elements.into_iter().map(RawValue::get).collect())
-}
-
-/// True for the values that serializers commonly omit.
-fn is_empty(json: &str) -> bool {
-    json == "null"
-        || members(json).is_some_and(|it| it.is_empty())
-        || elements(json).is_some_and(|it| it.is_empty())
-}
-
-/// Returns the sign, the significant digits and the exponent of a JSON number.
-fn decimal(json: &str) -> Option<(bool, String, i128)> {
-    let magnitude = json.strip_prefix('-').unwrap_or(json);
-    if !magnitude.starts_with(|it: char| it.is_ascii_digit()) {
-        return None;
-    }
-
-    let (mantissa, exponent) = magnitude.split_once(['e', 'E']).unwrap_or((magnitude, "0"));
-    let (integer, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits = format!("{integer}{fraction}");
-    let significant = digits.trim_matches('0');
-    if significant.is_empty() {
-        return Some((false, String::new(), 0));
-    }
-
-    let leading_zeros = digits.len() - digits.trim_start_matches('0').len();
-    let exponent =
-        i128::from(exponent.parse::<i64>().ok()?) + integer.len() as i128 - leading_zeros as i128;
-    Some((json.starts_with('-'), significant.to_owned(), exponent))
+fn members(json: &str) -> Option<BTreeMap<Cow<'_, str>, &str>> {
+    Some(json_text::members(json)?.into_iter().map(|it| (it.name, it.value)).collect())
 }
 
 #[cfg(test)]

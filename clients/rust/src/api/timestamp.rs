@@ -13,8 +13,7 @@ const SECONDS_PER_DAY: i128 = 86_400;
 const DAYS_PER_400_YEARS: i128 = 146_097;
 
 /// A time that serializes as an RFC 3339 string in UTC, for documents and for the operands of
-/// queries with [`as_time`](crate::builders::Query::as_time). A plain `SystemTime` serializes as an
-/// object instead.
+/// tests. A plain `SystemTime` serializes as an object instead.
 ///
 /// ```
 /// # use kvstore_client::{Field, Timestamp};

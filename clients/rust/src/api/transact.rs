@@ -1,6 +1,7 @@
 //! Optimistic concurrency control: reads record versions, writes are buffered, and one conditional
 //! transaction validates and commits them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,22 +14,26 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Code;
 
-use super::operation::PutOp;
-use super::{Client, Condition, Entry, Error, Op, Result};
+use super::operation::WriteOp;
+use super::transact_run::Run;
+use super::{Client, Entry, Error, ErrorKind, Op, Result};
 use crate::proto::v1 as pb;
 
 /// The maximum delay after the first conflict. It doubles up to [`DELAY_MAX`].
 const DELAY_FIRST: Duration = Duration::from_millis(5);
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
+/// Maximum number of contended keys in an error message.
+const NAMED_KEYS_MAX: usize = 5;
+
 impl Client {
     /// Runs `function` in a serializable optimistic transaction, and commits if it returns `Ok`.
     ///
     /// The function **runs again** if another client changes a key that it has read, so it must have
     /// no other side effects. The client's timeout covers all runs. If conflicts persist until then,
-    /// the call fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch).
+    /// the call fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch), and names the
+    /// contended keys.
     ///
     /// The function must await every task that uses the transaction. If such a task is still reading
     /// when the function returns, the call fails and writes nothing. Any later use fails too.
@@ -47,8 +52,18 @@ impl Client {
     /// assert_eq!(client.get("accounts/b").json().await?, Some(30));
     /// # Ok(()) });
     /// ```
-    pub async fn transact<T, E, F>(
+    pub async fn transact<T, E, F>(&self, function: impl FnMut(Transaction) -> F) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: From<Error>,
+    {
+        self.transact_guarded(None, function).await
+    }
+
+    /// As [`Self::transact`]. If a lock's `guard` fails, the function does not run again.
+    pub(super) async fn transact_guarded<T, E, F>(
         &self,
+        guard: Option<pb::Condition>,
         mut function: impl FnMut(Transaction) -> F,
     ) -> Result<T, E>
     where
@@ -57,6 +72,7 @@ impl Client {
     {
         let deadline = Instant::now() + self.raw.timeout();
         let client = Self { raw: self.raw.with_deadline(deadline) };
+        let mut conflicts = Conflicts::default();
         let mut delay_max = DELAY_FIRST;
         loop {
             let shared = Arc::new(Shared::new());
@@ -64,8 +80,12 @@ impl Client {
                 function(Transaction { client: client.clone(), shared: shared.clone() }).await;
             let mut run = shared.end();
             if let Some(error) = run.error {
-                return outcome.and(Err(error.into()));
+                return match conflicts.explain(&error) {
+                    Some(contention) => Err(contention.into()),
+                    None => outcome.and(Err(error.into())),
+                };
             }
+
             // The reads of a failed run are validated too, because inconsistent values may have
             // caused the failure.
             if outcome.is_err() {
@@ -73,18 +93,48 @@ impl Client {
             } else {
                 shared.reject_unfinished_tasks(deadline).await?;
             }
-            if run.commit(&client, deadline).await? {
+            let changed = run.commit(&client, guard.as_ref(), deadline).await;
+            let changed = changed.map_err(|error| conflicts.explain(&error).unwrap_or(error))?;
+            if changed.is_empty() {
                 return outcome;
             }
+
+            conflicts.record(changed);
             let delay = delay_max.mul_f64(rand::random_range(0.0..=1.0));
             if Instant::now() + delay >= deadline {
-                let message =
-                    "the transaction kept conflicting until its deadline; nothing was written";
-                return Err(Error::new(Code::Aborted, "VERSION_MISMATCH", message).into());
+                return Err(conflicts.error().into());
             }
             sleep(delay).await;
             delay_max = DELAY_MAX.min(delay_max * 2);
         }
+    }
+}
+
+/// The number of runs in which each key was changed by another client.
+#[derive(Default)]
+struct Conflicts(BTreeMap<String, u32>);
+
+impl Conflicts {
+    fn record(&mut self, keys: Vec<String>) {
+        for key in keys {
+            *self.0.entry(key).or_default() += 1;
+        }
+    }
+
+    /// Returns the error for contention if `error` is a timeout after earlier runs have conflicted.
+    fn explain(&self, error: &Error) -> Option<Error> {
+        (error.kind() == ErrorKind::DeadlineExceeded && !self.0.is_empty()).then(|| self.error())
+    }
+
+    fn error(&self) -> Error {
+        let mut keys: Vec<_> = self.0.keys().collect();
+        keys.sort_by_key(|key| Reverse(self.0[*key]));
+        keys.truncate(NAMED_KEYS_MAX);
+
+        let message = format!(
+            "the transaction kept conflicting on {keys:?} until its deadline; nothing was written. To change a number without conflicts, use add"
+        );
+        Error::aborted("VERSION_MISMATCH", keys[0], message)
     }
 }
 
@@ -103,16 +153,19 @@ impl Transaction {
         let key = key.into();
         let _pending = self.shared.pending_reads.subscribe();
 
-        let known = self.update(|run| {
-            let written = run.writes.get(&key).map(|put| put.clone().map(Entry::from_put));
-            Ok(written.or_else(|| run.reads.get(&key).cloned()))
-        })?;
-        if let Some(entry) = known {
+        if let Some(entry) = self.update(|run| run.known(&key))? {
             return Ok(entry);
         }
+
         let entry = self.client.get(&key).await;
-        // If reads of one key run concurrently, all return the first response.
-        self.update(|run| Ok(run.reads.entry(key).or_insert(entry?).clone()))
+        self.update(|run| {
+            // If reads of one key run concurrently, all return the first response.
+            let entry = run.reads.entry(key.clone()).or_insert(entry?).clone();
+            if let Some(entry) = entry.as_ref().filter(|_| !run.writes.contains_key(&key)) {
+                run.bases.insert(key, entry.clone());
+            }
+            Ok(entry)
+        })
     }
 
     /// Reads a key and deserializes its document.
@@ -120,7 +173,8 @@ impl Transaction {
         self.get(key).await?.map(|entry| entry.json()).transpose()
     }
 
-    /// Stores `value` as a JSON document on commit.
+    /// Stores `value` as a JSON document on commit. If the transaction has read the key, the put keeps
+    /// unknown members, as with [`if_unchanged`](crate::builders::Put::if_unchanged).
     pub fn put(&self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Result<()> {
         self.write(Op::put(key, value))
     }
@@ -135,32 +189,27 @@ impl Transaction {
         self.write(Op::put_raw(key, bytes))
     }
 
-    /// Executes a put with options on commit, such as `Op::put(key, &value).keep_ttl()`.
-    pub fn write(&self, put: PutOp) -> Result<()> {
-        self.update(|run| {
-            let mut put = put.into_message()?;
-            let keeps_ttl = put.keep_ttl && put.ttl.is_none() && put.lease.is_none();
-            if keeps_ttl && let Some(earlier) = run.writes.get(&put.key).cloned() {
-                let Some(earlier) = earlier else {
-                    let message = format!(
-                        "cannot keep the TTL of {:?}, because the transaction has deleted the key",
-                        put.key
-                    );
-                    return Err(Error::new(Code::NotFound, "KEY_NOT_FOUND", message));
-                };
+    /// Adds to an integer on commit. It reads nothing, so it does not conflict with other writes.
+    ///
+    /// Only the server knows the sum, so the key cannot be read afterwards, and an add cannot follow a put
+    /// or a delete.
+    pub fn add(&self, key: impl Into<String>, by: i64) -> Result<()> {
+        self.write(Op::add(key, by))
+    }
 
-                // Only the last write is sent, so it inherits what the earlier write would have left.
-                put = pb::PutOperation { key: put.key, content: put.content, ..earlier };
-            }
-            run.writes.insert(put.key.clone(), Some(put));
-            Ok(())
+    /// Executes a put or an add with options on commit, such as `Op::put(key, &value).keep_ttl()` or
+    /// `Op::add(key, 5).pointer("/balance")`. Several adds may change the fields of one document.
+    pub fn write(&self, operation: impl Into<WriteOp>) -> Result<()> {
+        self.update(|run| match operation.into() {
+            WriteOp::Put(put) => run.put(put),
+            WriteOp::Add(add) => run.add(add.into_message()?),
         })
     }
 
-    /// Deletes a key on commit.
+    /// Deletes a key on commit. A later put replaces the document, without its unknown members.
     pub fn delete(&self, key: impl Into<String>) -> Result<()> {
         self.update(|run| {
-            run.writes.insert(key.into(), None);
+            run.delete(key.into());
             Ok(())
         })
     }
@@ -230,40 +279,4 @@ impl Shared {
 fn misuse(problem: &str) -> Error {
     let message = format!("{problem}; await every task that uses it before the function returns");
     Error::invalid("INVALID_REQUEST", message)
-}
-
-/// The read set and the write set of a transaction. `None` is a missing key or a delete.
-#[derive(Debug, Default)]
-struct Run {
-    reads: BTreeMap<String, Option<Entry>>,
-    writes: BTreeMap<String, Option<pb::PutOperation>>,
-    comment: Option<String>,
-    error: Option<Error>,
-}
-
-impl Run {
-    /// Returns false on a conflict.
-    async fn commit(self, client: &Client, deadline: Instant) -> Result<bool> {
-        // A single read is consistent without validation.
-        if self.writes.is_empty() && self.reads.len() < 2 {
-            return Ok(true);
-        }
-        if Instant::now() >= deadline {
-            return Err(Error::timed_out("the transaction timed out; nothing was written"));
-        }
-        let mut txn = client.txn();
-        if let Some(comment) = self.comment.filter(|_| !self.writes.is_empty()) {
-            txn = txn.comment(comment);
-        }
-        for (key, entry) in self.reads {
-            txn = txn.when(Condition::version(key, entry.map_or(0, |entry| entry.version())));
-        }
-        for (key, put) in self.writes {
-            txn = txn.then(match put {
-                Some(put) => Op(Ok(pb::operation::Kind::Put(put))),
-                None => Op::delete(key),
-            });
-        }
-        Ok(txn.await?.succeeded)
-    }
 }

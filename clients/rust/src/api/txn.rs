@@ -106,7 +106,7 @@ impl OpResult {
             Kind::Patch(patch) => Self::Version(patch.version),
             Kind::Touch(touch) => Self::Version(touch.version),
             Kind::Delete(delete) => Self::Deleted(delete.deleted),
-            Kind::Get(get) => Self::Entry(get.item.map(Entry)),
+            Kind::Get(get) => Self::Entry(get.item.map(Entry::new)),
             Kind::Add(add) => Self::Sum { sum: add.sum, version: add.version },
         })
     }

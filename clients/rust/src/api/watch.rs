@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::change::ChangeQueue;
 use super::request::{Call, awaitable, options};
-use super::{Change, Client, Result, ResultStream};
+use super::{Change, Client, Error, Result, ResultStream};
 use crate::proto::v1 as pb;
 use crate::raw;
 
@@ -29,7 +29,12 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub fn watch(&self) -> Watch {
-        Watch { call: self.call(), message: pb::WatchRequest::default(), progress: false }
+        Watch {
+            call: self.call(),
+            message: pb::WatchRequest::default(),
+            progress: false,
+            resume: None,
+        }
     }
 }
 
@@ -40,6 +45,7 @@ pub struct Watch {
     call: Call,
     message: pb::WatchRequest,
     progress: bool,
+    resume: Option<String>,
 }
 
 awaitable!(Watch => ResultStream<Change>);
@@ -69,6 +75,13 @@ impl Watch {
         self
     }
 
+    /// Continues after a saved [token](Change::token), or starts with the state if there is none.
+    /// Excludes [`Self::state`] and [`Self::token`].
+    pub fn resume<'a>(mut self, saved: impl Into<Option<&'a str>>) -> Self {
+        self.resume = Some(saved.into().unwrap_or_default().to_owned());
+        self
+    }
+
     /// Yields [`Progress`](crate::ChangeKind::Progress) whenever a resume token arrives.
     pub fn progress(mut self) -> Self {
         self.progress = true;
@@ -77,7 +90,15 @@ impl Watch {
 
     options!(bounds, filter, projection);
 
-    async fn send(self) -> Result<ResultStream<Change>> {
+    async fn send(mut self) -> Result<ResultStream<Change>> {
+        if let Some(saved) = self.resume {
+            if self.message.state || !self.message.token.is_empty() {
+                let message = "resume cannot be combined with state or token";
+                return Err(Error::invalid("INVALID_REQUEST", message));
+            }
+            (self.message.state, self.message.token) = (saved.is_empty(), saved);
+        }
+
         let mut queue = ChangeQueue::new(&self.message.token, self.progress);
         let mut watch = Box::new(raw::Watch::new(Cow::Owned(self.call.client()?), self.message));
         queue.receive(watch.next().await?)?;

@@ -1,8 +1,8 @@
 //! Locks and leader elections, compatible with those of the other clients (`clients/SPECIFICATION.md`).
 //!
 //! A lock is one key, which is put with a lease if it is absent. The key's version is the fencing
-//! token. Waiters watch the key, and are not served in order. An election is a lock whose value
-//! describes the leader.
+//! token. Waiters watch the key, and each node wakes only the first of them. An election is a lock whose
+//! value describes the leader.
 
 use std::borrow::Cow;
 use std::pin::pin;
@@ -187,7 +187,8 @@ impl Client {
         mut give_up: impl Future<Output = ()> + Unpin,
         on_wait: &(dyn Fn(&Item) + Sync),
     ) -> Result<Option<u64>, Failure> {
-        let mut holders = self.watch_lock(key);
+        let mut holders =
+            LockWatch::new(self.watch(WatchRequest { queued: true, ..watch_request(key) }));
         let token = loop {
             if let Some(token) = self.put_if_absent(key, value, lease.id()).await? {
                 break token;
@@ -200,6 +201,9 @@ impl Client {
                 },
             }
         };
+        // Closing the watch makes the next waiter the first.
+        drop(holders);
+
         // A new holder starts with most of its TTL.
         if lease.renewal_due() <= Instant::now() {
             lease.renew().await?;
@@ -281,7 +285,7 @@ impl Lock {
     }
 
     /// Deletes the lock's key and revokes its lease. Neither affects a later holder.
-    pub async fn release(mut self) -> Result<(), Failure> {
+    pub async fn release(mut self) -> Result<Release, Failure> {
         let client = self.lease.client.clone();
         let deadline = Instant::now() + client.timeout;
 
@@ -296,10 +300,23 @@ impl Lock {
 
         self.lease.client = client.with_deadline(deadline.max(Instant::now() + CLEANUP_TIMEOUT));
         match (deleted, self.lease.revoke().await) {
-            (Err(failure), Err(_)) if failure.reason != "VERSION_MISMATCH" => Err(failure),
-            _ => Ok(()),
+            (Ok(_), _) => Ok(Release::Deleted),
+            (Err(failure), _) if failure.reason == "VERSION_MISMATCH" => Ok(Release::AlreadyLost),
+            (Err(_), Ok(())) => Ok(Release::Revoked),
+            (Err(failure), Err(_)) => Err(failure),
         }
     }
+}
+
+/// The outcome of [`Lock::release`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// The lock was held until the release.
+    Deleted,
+    /// The lock had been lost, so another holder may have run.
+    AlreadyLost,
+    /// The delete failed and the revocation succeeded, so it is unknown whether the lock was still held.
+    Revoked,
 }
 
 /// Follows the holder of a lock.

@@ -68,7 +68,7 @@ pub(crate) use self::config::Config;
 pub use self::failure::Failure;
 pub use self::lease::Lease;
 pub(crate) use self::lease::RevokeOnDrop;
-pub use self::lock::{Lock, LockWatch};
+pub use self::lock::{Lock, LockWatch, Release};
 use self::peer::Peer;
 use self::pipeline::pipelined;
 pub use self::rollback::RollbackPlan;

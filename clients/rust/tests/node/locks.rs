@@ -153,3 +153,31 @@ async fn deleting_the_key_signals_no_loss() -> Result<()> {
     assert!(!lock.lease().is_lost());
     lock.release().await
 }
+
+#[tokio::test]
+async fn hold_and_transact_fail_once_the_lock_is_lost() -> Result<()> {
+    let (client, name) = &setup();
+    let key = &format!("{name}report");
+    let lock = client.lock(name).ttl(LONG_TTL).await?;
+    lock.hold(async |lock| lock.transact(|t| async move { t.put(key, &1) }).await).await?;
+
+    // A delete sends no loss signal, so only the guard and the release can detect it.
+    let lock = client.lock(name).ttl(LONG_TTL).await?;
+    let unnoticed = lock.hold(async |lock| -> Result<()> {
+        client.delete(name).await?;
+        let write = lock.transact(|t| async move { t.put(key, &2) }).await;
+        let read = lock.transact(|t| async move { t.get(key).await }).await;
+        assert_eq!([kind(write), kind(read)], [ErrorKind::LockLost; 2]);
+        Ok(())
+    });
+    assert_eq!(kind(unnoticed.await), ErrorKind::LockLost);
+    assert_eq!(client.get(key).json().await?, Some(1));
+
+    let lock = client.lock(name).ttl(LONG_TTL).await?;
+    let evicted = lock.hold(async |lock| -> Result<()> {
+        client.revoke_lease(lock.lease().id()).await?;
+        std::future::pending().await
+    });
+    assert_eq!(kind(in_time(evicted).await), ErrorKind::LockLost);
+    Ok(())
+}

@@ -14,15 +14,26 @@ mod round_trip;
 mod streams;
 mod test_server;
 mod transact;
+mod updates;
 
 use std::fmt::Debug;
 use std::time::Duration;
 
 use kvstore_client::{Client, ErrorKind, Result, ResultStream};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
 
 /// Returns a client, and a key or prefix that no other test uses.
 fn setup() -> (Client, String) {
     (node::client(), format!("{:016x}/", rand::random::<u64>()))
+}
+
+/// Returns the generator of a property test. `KVSTORE_TEST_SEED` repeats a run.
+fn seeded() -> StdRng {
+    let seed = std::env::var("KVSTORE_TEST_SEED")
+        .map_or_else(|_| rand::random(), |it| it.parse().expect("a seed"));
+    println!("KVSTORE_TEST_SEED={seed}");
+    StdRng::seed_from_u64(seed)
 }
 
 async fn in_time<T>(work: impl IntoFuture<Output = T>) -> T {

@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use kvstore_client::{Entry, ErrorKind, Result, Strict};
+use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::{eventually, in_time, kind, next, setup};
+use crate::{eventually, in_time, kind, next, seeded, setup};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -61,22 +61,19 @@ fn random_member(rng: &mut StdRng) -> (Member, bool) {
 
 #[tokio::test]
 async fn random_values_read_back_equal_or_are_rejected() -> Result<()> {
-    let seed = std::env::var("KVSTORE_TEST_SEED")
-        .map_or_else(|_| rand::random(), |it| it.parse().expect("a seed"));
-    println!("KVSTORE_TEST_SEED={seed}");
-
     let (client, key) = setup();
-    let mut rng = StdRng::seed_from_u64(seed);
+    let mut rng = seeded();
     for _ in 0..200 {
         let (member, is_lossy) = random_member(&mut rng);
-        let written = client.put(&key, &Strict(&member)).await;
+        let checked = client.put(&key, &Strict(&member)).await;
         if is_lossy {
-            assert_eq!(kind(written), ErrorKind::InvalidArgument, "{member:?}");
+            assert_eq!(kind(checked), ErrorKind::InvalidArgument, "{member:?}");
             continue;
         }
 
-        written?;
-        assert_eq!(client.get(&key).await?.expect("stored").json_strict::<Member>()?, member);
+        checked?;
+        client.put(&key, &member).await?;
+        assert_eq!(client.get(&key).json::<Member>().await?, Some(member));
     }
     Ok(())
 }
@@ -117,6 +114,7 @@ async fn cache_keeps_the_last_valid_value_and_recovers() -> Result<()> {
     let (sender, mut errors) = tokio::sync::mpsc::channel(2);
     let report = move |error| sender.try_send(error).expect("two errors");
     let cache = client.cache(&prefix).validate::<bool>(report).await?;
+    let typed = client.cache(&prefix).of::<bool>().await?;
     client.put(&a, "false").await?;
     for key in [&c, &a] {
         assert!(in_time(errors.recv()).await.expect("an error").message().contains(key));
@@ -125,6 +123,10 @@ async fn cache_keeps_the_last_valid_value_and_recovers() -> Result<()> {
         (cache.get_json(&a)?, cache.get_json(&b)?, cache.len()?),
         (Some(true), Some(true), 2)
     );
+
+    client.put(&c, &true).await?;
+    eventually(async || Ok(typed.len()? == 3)).await;
+    assert_eq!(typed.get_json(&a)?, Some(true));
 
     client.put(&a, &false).await?;
     eventually(async || Ok(cache.get_json(&a)? == Some(false))).await;

@@ -134,3 +134,35 @@ async fn broken_session_leaves_only_sent_writes_unknown() -> Result<()> {
     assert_eq!(kind(session.send(client.put(&key, &3)).await), ErrorKind::Unavailable);
     Ok(())
 }
+
+#[tokio::test]
+async fn resume_starts_with_the_state_or_after_its_token() -> Result<()> {
+    let (client, key) = setup();
+    let first = client.put(&key, &1).await?;
+    let mut changes = client.watch().key(&key).resume(None).progress().await?;
+    assert!(matches!(next(&mut changes).await.kind, ChangeKind::Put(it) if it.version() == first));
+    let saved = next(&mut changes).await.token().map(str::to_owned);
+
+    let second = client.put(&key, &2).await?;
+    client.put(&key, &3).await?;
+    let mut changes = client.watch().key(&key).resume(saved.as_deref()).await?;
+    assert!(matches!(next(&mut changes).await.kind, ChangeKind::Put(it) if it.version() == second));
+    assert!(client.watch().key(&key).resume(None).state().await.is_err());
+    Ok(())
+}
+
+#[tokio::test]
+async fn range_scan_and_count_take_membership_tests() -> Result<()> {
+    let (client, prefix) = setup();
+    client.batch_put((1..=4).map(|number| (format!("{prefix}{number}"), number))).await?;
+    let test = || kvstore_client::Field::at("").one_of([2, 3]);
+
+    assert_eq!(client.count().prefix(&prefix).filter(test()).await?, 2);
+    let mut scan = client.scan().prefix(&prefix).filter(test()).stream();
+    assert_eq!(next(&mut scan).await.text(), Some("2"));
+    let mut range = client.range().prefix(&prefix).filter(test()).reverse().page_size(1).stream();
+    for expected in [Some("3"), Some("2"), None] {
+        assert_eq!(range.try_next().await?.as_ref().and_then(|it| it.text()), expected);
+    }
+    Ok(())
+}

@@ -83,3 +83,43 @@ async fn keep_ttl_does_not_revive_a_buffered_delete() -> Result<()> {
     assert_eq!(client.get(key).await?, None);
     Ok(())
 }
+
+#[tokio::test]
+async fn adds_to_a_changing_key_cause_no_conflict() -> Result<()> {
+    let ((client, key), runs) = (&setup(), &Cell::new(0));
+    let pay = client.transact(|t| async move {
+        runs.update(|runs| runs + 1);
+        t.write(Op::add(key, 5).pointer("/cents"))?;
+        client.put_text(key, r#"{"cents":100}"#).await?;
+        t.write(Op::add(key, 1).pointer("/payments"))?;
+        t.write(Op::add(key, 2).pointer("/cents"))
+    });
+    pay.await?;
+    let entry = client.get(key).await?.expect("stored");
+    assert_eq!((runs.get(), entry.text()), (1, Some(r#"{"cents":107,"payments":1}"#)));
+
+    let read_after_add = client.transact(|t| async move {
+        t.add(key, 1)?;
+        t.get(key).await
+    });
+    assert_eq!(kind(read_after_add.await), ErrorKind::InvalidArgument);
+    let add_after_put = client.transact(|t| async move { t.put(key, &1).and(t.add(key, 1)) });
+    assert_eq!(kind(add_after_put.await), ErrorKind::InvalidArgument);
+    Ok(())
+}
+
+#[tokio::test]
+async fn persistent_conflict_names_the_contended_key() -> Result<()> {
+    let (client, calm) = &setup();
+    let (busy, impatient) = (&format!("{calm}busy"), client.with_timeout(Duration::from_secs(2)));
+    let outcome = impatient.transact(|t| async move {
+        t.get(calm).await?;
+        t.get(busy).await?;
+        client.put(busy, &1).await.map(drop)
+    });
+
+    let error = outcome.await.expect_err("every run conflicts");
+    assert_eq!((error.kind(), &error.metadata()["key"]), (ErrorKind::VersionMismatch, busy));
+    assert!(error.message().contains(&format!("{:?}", [busy])), "{error}");
+    Ok(())
+}
