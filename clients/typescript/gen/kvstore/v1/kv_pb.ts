@@ -1865,7 +1865,7 @@ export type WatchRequest = Message<"kvstore.v1.WatchRequest"> & {
   /**
    * For the waiters of a lock, so that a release wakes only one of them. A node lines up the queued
    * watches of a key. The first receives changes at once, and the others at most once per second.
-   * A message has only the key's latest change. Needs `state` and exactly one key.
+   * A message has only the key's latest change. Needs exactly one key.
    *
    * @generated from field: bool queued = 11;
    */
