@@ -228,12 +228,6 @@ export class Watch {
   #open({ endpoint, stub }: Place): Stream<WatchResponse> {
     this.#endpoint = endpoint;
     this.#fresh = true;
-    if (this.#request.queued && !this.#request.state) {
-      // A queued watch cannot resume from a token, so it starts again with a reset.
-      this.#request.token = "";
-      this.#request.state = this.#partial = true;
-    }
-
     const stream = new Stream(this.#signal, (signal) => stub.watch({ ...this.#request }, { signal }));
     this.#forget = this.#calls.onClose(() => void stream.close());
     return stream;

@@ -141,20 +141,6 @@ describe("on a scripted server", { timeout: 60_000 }, () => {
     assert.deepEqual(watches, [true]);
   });
 
-  test("a queued watch reconnects with the state instead of a token", async () => {
-    const starts: unknown[] = [];
-    await using node = await leaseServer({
-      put: () => (starts.length < 2 ? Promise.reject(HELD) : { version: 9n }),
-      async *watch(request) {
-        yield { events: starts.push([request.state, request.token]) === 1 ? heldBy(77n) : [], token: "t" };
-      },
-    });
-    using kv = open(node.url);
-
-    await kv.lock("a");
-    assert.deepEqual(starts.slice(0, 2), [[true, ""], [true, ""]]);
-  });
-
   test("the lease decides the end of a block whose release fails", async () => {
     let now = 0;
     await using node = await leaseServer({ put: () => ({ version: 5n }), delete: () => Promise.reject(refusal(Code.DataLoss, "CORRUPTION")) });
