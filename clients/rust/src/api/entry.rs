@@ -18,8 +18,9 @@ use crate::proto::v1::item::Content;
 #[derive(Clone)]
 pub struct Entry {
     pub(super) item: pb::Item,
-    /// Clones share it, so that a transaction learns the type with which its entry was read.
-    read_type: Arc<Mutex<Option<ReadType>>>,
+    /// Clones share it, so that a transaction learns the types with which its entry was read. The latest
+    /// is last.
+    read_types: Arc<Mutex<Vec<ReadType>>>,
 }
 
 impl fmt::Debug for Entry {
@@ -102,18 +103,22 @@ impl Entry {
         }
 
         let value = serde_json::from_str(text).map_err(|cause| Error::decode(self.key(), cause))?;
-        *self.read_type.lock() = Some(read_type);
+        let mut read_types = self.read_types.lock();
+        read_types.retain(|earlier| earlier.name != read_type.name);
+        read_types.push(read_type);
         Ok(value)
     }
 
-    /// Returns the type of the last successful typed read.
-    pub(super) fn read_type(&self) -> Option<ReadType> {
-        *self.read_type.lock()
+    /// Returns the type of the read from which a value of the type `written` most likely comes. An entry
+    /// may also have been read as other types, for example for a log or by other users of a cache.
+    pub(super) fn read_type(&self, written: &str) -> Option<ReadType> {
+        let read_types = self.read_types.lock();
+        read_types.iter().copied().max_by_key(|it| (it.is_written_as(written), !it.is_untyped()))
     }
 
     /// Makes the typed reads of `earlier`, an earlier state of the same key, count for this entry.
     pub(super) fn succeeding(self, earlier: &Self) -> Self {
-        Self { read_type: Arc::clone(&earlier.read_type), ..self }
+        Self { read_types: Arc::clone(&earlier.read_types), ..self }
     }
 
     /// Returns the size of the key and the value in bytes.
@@ -122,7 +127,7 @@ impl Entry {
     }
 
     pub(super) fn new(item: pb::Item) -> Self {
-        Self { item, read_type: Arc::default() }
+        Self { item, read_types: Arc::default() }
     }
 
     pub(super) fn from_get(response: pb::GetResponse) -> Self {

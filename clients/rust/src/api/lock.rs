@@ -135,7 +135,7 @@ impl Lock {
 
     /// Returns a transaction condition that fails once this holder has lost the lock.
     pub fn guard(&self) -> Condition {
-        Condition(Ok(self.raw.guard()))
+        Condition::of(Ok(self.raw.guard()))
     }
 
     /// Returns the lock's lease, which signals the loss of the lock.

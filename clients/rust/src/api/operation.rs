@@ -17,7 +17,11 @@ use crate::proto::v1::put_operation::Content;
 /// A condition of [`Client::txn`](crate::Client::txn).
 #[derive(Debug, Clone)]
 #[must_use]
-pub struct Condition(pub(super) Result<pb::Condition>);
+pub struct Condition {
+    pub(super) message: Result<pb::Condition>,
+    /// The entry of [`Self::unchanged`], which a put of its key updates.
+    pub(super) entry: Option<Entry>,
+}
 
 impl Condition {
     /// Holds if the key exists.
@@ -36,10 +40,12 @@ impl Condition {
     }
 
     /// Holds if the key is as a get returned it: at the entry's version, or still missing for `None`.
+    /// A put of the key then keeps unknown members, as with
+    /// [`if_unchanged`](crate::builders::Put::if_unchanged).
     pub fn unchanged<'a>(key: impl Into<String>, entry: impl Into<Option<&'a Entry>>) -> Self {
-        let key = key.into();
-        let version = unchanged_version(&key, entry.into());
-        Self::new(key, version.map(Test::Version))
+        let (key, entry) = (key.into(), entry.into());
+        let version = unchanged_version(&key, entry);
+        Self { entry: entry.cloned(), ..Self::new(key, version.map(Test::Version)) }
     }
 
     /// Holds if the stored text is byte for byte the serialization of `value`.
@@ -68,19 +74,31 @@ impl Condition {
     }
 
     fn new(key: String, test: Result<Test>) -> Self {
-        Self(test.map(|test| pb::Condition { key, test: Some(test) }))
+        Self::of(test.map(|test| pb::Condition { key, test: Some(test) }))
+    }
+
+    pub(super) fn of(message: Result<pb::Condition>) -> Self {
+        Self { message, entry: None }
     }
 }
 
 /// An operation of [`Client::txn`](crate::Client::txn).
 #[derive(Debug, Clone)]
 #[must_use]
-pub struct Op(pub(super) Result<Kind>);
+pub struct Op {
+    pub(super) kind: Result<Kind>,
+    /// Present for a put of a serialized value, which an update may extend.
+    pub(super) written: Option<Written>,
+}
 
 impl Op {
+    pub(super) fn of(kind: Result<Kind>) -> Self {
+        Self { kind, written: None }
+    }
+
     /// Reads a key.
     pub fn get(key: impl Into<String>) -> Self {
-        Self(Ok(Kind::Get(pb::GetOperation { key: key.into() })))
+        Self::of(Ok(Kind::Get(pb::GetOperation { key: key.into() })))
     }
 
     /// Stores `value` as a JSON document.
@@ -101,13 +119,13 @@ impl Op {
 
     /// Deletes a key.
     pub fn delete(key: impl Into<String>) -> Self {
-        Self(Ok(Kind::Delete(pb::DeleteOperation { key: key.into() })))
+        Self::of(Ok(Kind::Delete(pb::DeleteOperation { key: key.into() })))
     }
 
     /// Sets a key's TTL, or removes it with `None`.
     pub fn touch(key: impl Into<String>, ttl: impl Into<Option<Duration>>) -> Self {
         let ttl = ttl.into().map(seconds).transpose();
-        Self(ttl.map(|ttl| Kind::Touch(pb::TouchOperation { key: key.into(), ttl })))
+        Self::of(ttl.map(|ttl| Kind::Touch(pb::TouchOperation { key: key.into(), ttl })))
     }
 
     /// Adds to an integer. A missing key counts as 0.
@@ -149,7 +167,7 @@ pub struct PutOp {
 
 impl From<PutOp> for Op {
     fn from(operation: PutOp) -> Self {
-        Self(operation.error.or(Kind::Put(operation.message)))
+        Self { kind: operation.error.or(Kind::Put(operation.message)), written: operation.written }
     }
 }
 
@@ -187,7 +205,7 @@ pub struct AddOp {
 
 impl From<AddOp> for Op {
     fn from(operation: AddOp) -> Self {
-        Self(operation.error.or(Kind::Add(operation.message)))
+        Self::of(operation.error.or(Kind::Add(operation.message)))
     }
 }
 
@@ -219,7 +237,7 @@ pub struct PatchOp {
 
 impl From<PatchOp> for Op {
     fn from(operation: PatchOp) -> Self {
-        Self(operation.error.or(Kind::Patch(operation.message)))
+        Self::of(operation.error.or(Kind::Patch(operation.message)))
     }
 }
 

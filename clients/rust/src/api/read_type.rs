@@ -1,4 +1,4 @@
-//! The type of an entry's last typed read, which an update asks about the members that it knows.
+//! The type of a typed read, which an update asks about the members that it knows.
 //!
 //! A read needs only `Deserialize`, so the type cannot encode the document again. Instead, it decodes the
 //! document once more while its skipped members are recorded.
@@ -15,7 +15,7 @@ pub(super) const UNFIT_VALUE: &str = r#"[{"$serde_json::private::RawValue":0},0,
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadType {
-    name: &'static str,
+    pub(super) name: &'static str,
     /// Returns the offsets of the values that the type skips, or `None` if it rejects the text.
     pub(super) skipped: fn(&str) -> Option<BTreeSet<usize>>,
 }

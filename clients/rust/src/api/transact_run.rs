@@ -131,14 +131,14 @@ impl Run {
             txn = txn.when(Condition::version(key, entry.as_ref().map_or(0, Entry::version)));
         }
         if let Some(guard) = guard {
-            txn = txn.when(Condition(Ok(guard.clone())));
+            txn = txn.when(Condition::of(Ok(guard.clone())));
         }
         for (key, write) in self.writes {
             txn = match write {
-                Write::Put(put) => txn.then(Op(Ok(Kind::Put(put)))),
+                Write::Put(put) => txn.then(Op::of(Ok(Kind::Put(put)))),
                 Write::Delete => txn.then(Op::delete(key)),
                 Write::Adds(adds) => {
-                    adds.into_iter().fold(txn, |txn, add| txn.then(Op(Ok(Kind::Add(add)))))
+                    adds.into_iter().fold(txn, |txn, add| txn.then(Op::of(Ok(Kind::Add(add)))))
                 }
             };
         }

@@ -1,6 +1,9 @@
 //! Conditional transactions in one request.
 
+use std::collections::BTreeMap;
+
 use super::request::{Call, awaitable, options};
+use super::update::Written;
 use super::{Client, Condition, Entry, Error, Op, Result};
 use crate::proto::v1 as pb;
 use crate::proto::v1::operation_result::Kind;
@@ -23,7 +26,12 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub fn txn(&self) -> Txn {
-        Txn { call: self.call(), message: pb::TxnRequest::default() }
+        Txn {
+            call: self.call(),
+            message: pb::TxnRequest::default(),
+            unchanged: BTreeMap::new(),
+            written: Vec::new(),
+        }
     }
 }
 
@@ -33,6 +41,10 @@ impl Client {
 pub struct Txn {
     call: Call,
     message: pb::TxnRequest,
+    /// The entries of the `unchanged` conditions, by key.
+    unchanged: BTreeMap<String, Entry>,
+    /// One element for each operation of `then`.
+    written: Vec<Option<Written>>,
 }
 
 awaitable!(Txn => TxnResult);
@@ -40,26 +52,39 @@ awaitable!(Txn => TxnResult);
 impl Txn {
     /// Adds a condition.
     pub fn when(mut self, condition: Condition) -> Self {
-        self.message.conditions.extend(self.call.check(condition.0));
+        self.message.conditions.extend(self.call.check(condition.message));
+        self.unchanged.extend(condition.entry.map(|entry| (entry.key().to_owned(), entry)));
         self
     }
 
     /// Adds an operation that runs if all conditions hold.
     pub fn then(mut self, operation: impl Into<Op>) -> Self {
-        self.message.operations.push(pb::Operation { kind: self.call.check(operation.into().0) });
+        let Op { kind, written } = operation.into();
+        self.message.operations.push(pb::Operation { kind: self.call.check(kind) });
+        self.written.push(written);
         self
     }
 
     /// Adds an operation that runs if any condition fails.
     pub fn otherwise(mut self, operation: impl Into<Op>) -> Self {
-        self.message.otherwise.push(pb::Operation { kind: self.call.check(operation.into().0) });
+        self.message.otherwise.push(pb::Operation { kind: self.call.check(operation.into().kind) });
         self
     }
 
     options!(comment, request_id, timeout);
 
-    async fn send(self) -> Result<TxnResult> {
-        let response = self.call.client()?.txn(self.message).await?;
+    async fn send(mut self) -> Result<TxnResult> {
+        let client = self.call.client()?;
+        for (operation, written) in self.message.operations.iter_mut().zip(self.written) {
+            if let Some(pb::operation::Kind::Put(put)) = &mut operation.kind
+                && let Some(pb::put_operation::Content::Value(text)) = &mut put.content
+                && let Some((entry, written)) = self.unchanged.get(&put.key).zip(written)
+            {
+                written.merge(entry, text)?;
+            }
+        }
+
+        let response = client.txn(self.message).await?;
         Ok(TxnResult {
             succeeded: response.succeeded,
             failed_conditions: response.failed_conditions.iter().map(|&i| i as usize).collect(),

@@ -46,7 +46,8 @@ impl Written {
 
     /// Adds to `text`, the serialized value, what its type has lost of the document in `entry`.
     pub(super) fn merge(mut self, entry: &Entry, text: &mut String) -> Result<()> {
-        let (Some(stored), Some(read_type)) = (entry.text(), entry.read_type()) else {
+        let (Some(stored), Some(read_type)) = (entry.text(), entry.read_type(self.type_name))
+        else {
             return Ok(());
         };
 

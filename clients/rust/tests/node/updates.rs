@@ -1,6 +1,6 @@
 //! An update through a type that knows only some members loses nothing.
 
-use kvstore_client::{Client, Error, ErrorKind, Result};
+use kvstore_client::{Client, Condition, Error, ErrorKind, Op, Result};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
@@ -38,13 +38,8 @@ fn random_part(rng: &mut StdRng, depth: u32) -> String {
     )
 }
 
-async fn update(
-    client: &Client,
-    key: &str,
-    in_transaction: bool,
-    change: fn(&mut Part),
-) -> Result<()> {
-    if in_transaction {
+async fn update(client: &Client, key: &str, form: u8, change: fn(&mut Part)) -> Result<()> {
+    if form == 0 {
         let run = async |t: kvstore_client::Transaction| {
             let mut part: Part = t.get_json(key).await?.expect("stored");
             change(&mut part);
@@ -59,6 +54,10 @@ async fn update(
     let entry = client.get(key).await?.expect("stored");
     let mut part: Part = entry.json()?;
     change(&mut part);
+    if form == 1 {
+        let txn = client.txn().then(Op::put(key, &part));
+        return txn.when(Condition::unchanged(key, &entry)).await.map(drop);
+    }
     client.put(key, &part).if_unchanged(&entry).await.map(drop)
 }
 
@@ -73,7 +72,7 @@ async fn update_of_one_field_keeps_all_other_members_and_numbers_or_fails() -> R
         let is_nested = rng.random_bool(0.3) && stored.matches("count").count() > 1;
         let change: fn(&mut Part) =
             if is_nested { |it| it.parts[0].count = 1 } else { |it| it.count = 1 };
-        let outcome = update(&client, &key, rng.random(), change).await;
+        let outcome = update(&client, &key, rng.random_range(0..3), change).await;
 
         let mut expected = stored.clone();
         if let Err(error) = outcome {

@@ -108,6 +108,7 @@ fn content_that_cannot_be_kept_fails_the_put() {
     assert!(written_back(&entry, &json!({})).is_ok(), "no type has read the entry");
     let order: Order = entry.json().expect("the type fits");
     assert_lost(written_back(&entry, &json!({"count": 2})), "/email");
+    entry.json::<Value>().expect("JSON");
     assert!(written_back(&entry, &Some(&order)).is_ok_and(|text| text.contains("email")));
 }
 
