@@ -52,6 +52,28 @@ pub(super) fn elements(json: &str) -> Option<Vec<&str>> {
     Some(elements.into_iter().map(RawValue::get).collect())
 }
 
+/// Matches the start of `other` with `json`, omitting the members whose values start at `offsets`. Returns
+/// the rest of both texts after the last such member, or `None` if they differ or have white space there.
+pub(super) fn strip_members<'a, 'b>(
+    json: &'a str,
+    offsets: impl Iterator<Item = usize>,
+    mut other: &'b str,
+) -> Option<(&'a str, &'b str)> {
+    let mut at = 0;
+    let mut is_first = false;
+    for offset in offsets {
+        let (before, _name) = json.get(at..offset)?.strip_suffix("\":")?.rsplit_once('"')?;
+        is_first = before.ends_with('{') || is_first && before.is_empty();
+        other = other.strip_prefix(if is_first { before } else { before.strip_suffix(',')? })?;
+
+        let mut values =
+            serde_json::Deserializer::from_str(&json[offset..]).into_iter::<&RawValue>();
+        at = offset + values.next()?.ok()?.get().len();
+        at += usize::from(is_first && json[at..].starts_with(','));
+    }
+    Some((&json[at..], other))
+}
+
 /// Returns the content of a string. One with an unpaired surrogate keeps its escapes.
 pub(super) fn unquote(string: &str) -> Cow<'_, str> {
     let content = &string[1..string.len() - 1];
@@ -134,6 +156,19 @@ pub(super) fn pointer_step(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn members_are_stripped_at_any_position() {
+        for (json, other) in [
+            (r#"{"x":7,"y":7,"a":1,"z":7,"b":{"x":7},"y":7,"z":7}"#, r#"{"a":1,"b":{}}"#),
+            (r#"[{"x":7},{"a":1,"x":7}]"#, r#"[{},{"a":1}]"#),
+        ] {
+            let changed = other.replace('1', "2");
+            let rests = |other| strip_members(json, json.match_indices('7').map(|it| it.0), other);
+            assert!(rests(other).is_some_and(|(json, other)| json == other), "{json}");
+            assert_eq!(rests(&changed), None);
+        }
+    }
 
     #[test]
     fn only_numbers_outside_strings_can_be_inexact() {

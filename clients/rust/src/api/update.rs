@@ -164,8 +164,14 @@ impl<'a> Merge<'a> {
 
     /// Pairs each new element with a stored element that differs only in what the type loses.
     fn array(&mut self, stored: &[&'a str], new: &[&str], shape: Shape) -> Result<(), Loss<'a>> {
-        let mut unpaired: HashMap<u128, Vec<&'a str>> = HashMap::with_capacity(stored.len());
-        for &element in stored.iter().rev() {
+        // Most elements keep their distance from one end, and need no fingerprint.
+        let is_unchanged = |(old, new): &(&&'a str, &&str)| self.is_unchanged(old, new);
+        let head = stored.iter().zip(new).take_while(is_unchanged).count();
+        let from_end = stored[head..].iter().rev().zip(new[head..].iter().rev());
+        let tail = from_end.take_while(is_unchanged).count();
+
+        let mut unpaired: HashMap<u128, Vec<&'a str>> = HashMap::new();
+        for &element in stored[head..stored.len() - tail].iter().rev() {
             unpaired.entry(self.fingerprint(element, true)).or_default().push(element);
         }
 
@@ -175,7 +181,19 @@ impl<'a> Merge<'a> {
             if position > 0 {
                 self.output.push(',');
             }
-            if let Some(old) =
+
+            if position < head || position >= new.len() - tail {
+                let old = stored[if position < head {
+                    position
+                } else {
+                    stored.len() - (new.len() - position)
+                }];
+                if old == element {
+                    self.output.push_str(element);
+                } else {
+                    self.keep(old)?;
+                }
+            } else if let Some(old) =
                 unpaired.get_mut(&self.fingerprint(element, false)).and_then(Vec::pop)
             {
                 self.value(old, element, shape)?;
@@ -193,6 +211,18 @@ impl<'a> Merge<'a> {
         } else {
             self.check_changed(&gone, &added, shape)
         }
+    }
+
+    /// True if `new` is the text of `stored` without its unknown members.
+    fn is_unchanged(&self, stored: &str, new: &str) -> bool {
+        stored == new
+            || stored.len() > new.len()
+                && self.unknown().is_some_and(|unknown| {
+                    let start = self.offset(stored);
+                    let values = unknown.range(start..start + stored.len()).map(|it| it - start);
+                    json_text::strip_members(stored, values, new)
+                        .is_some_and(|(stored, new)| stored == new)
+                })
     }
 
     /// Checks that the elements in `gone` lose nothing if they have been changed into those in `added`.
