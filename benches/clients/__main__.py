@@ -1,4 +1,4 @@
-"""Compares plain gets and puts through each client library with those of etcd and Redis. See benches/README.md."""
+"""Compares the calls, typed values and locks of each client library with those of etcd and Redis. See benches/README.md."""
 
 import argparse
 import os
@@ -8,15 +8,15 @@ import statistics
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-HERE = Path(__file__).resolve().parent
+from benches.clients.builders import BUILDERS, TARGET, TYPED_BUILDERS, locks
 from tests.system.harness import ROOT, Failure, Node, child, cluster, require, wait_until
 
-TARGET = HERE / "target"
+TABLES = ("calls", "values", "locks")
 WORKLOADS = ("get", "put")
 TIMEOUT = 120.0
 
@@ -48,60 +48,6 @@ class Sample(NamedTuple):
     rate: float
     client_us: float
     server_us: float
-
-
-def build(directory: Path, *command: str | Path) -> None:
-    subprocess.run(command, cwd=directory, check=True, stdout=sys.stderr)
-
-
-# Each function builds a language's load generator, and returns the command that runs it for a library.
-
-
-def go() -> Callable[[str], list[str]]:
-    build(HERE / "go", "go", "build", "-o", TARGET / "load-go", ".")
-    return lambda _: [str(TARGET / "load-go")]
-
-
-def node() -> Callable[[str], list[str]]:
-    for directory in (ROOT / "clients/typescript", HERE / "node"):
-        build(directory, "npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")
-    build(ROOT / "clients/typescript", "npx", "tsc")
-    return lambda _: ["node", str(HERE / "node/load.mjs")]
-
-
-def python(variant: str = "asyncio") -> Callable[[str], list[str]]:
-    build(HERE, sys.executable, "-m", "venv", TARGET / "venv")
-    build(HERE, TARGET / "venv/bin/pip", "install", "--quiet", "redis[hiredis]~=8.2", ROOT / "clients/python")
-    return lambda _: [str(TARGET / "venv/bin/python"), str(HERE / "python/load.py"), variant]
-
-
-def java() -> Callable[[str], list[str]]:
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
-    own = ROOT / "clients/java/kvstore-client"
-    commands = {}
-    for name, project in (("Kvstore", own), ("Etcd", HERE / "java")):
-        listing = TARGET / f"{name}.classpath"
-        build(project, "mvn", "-q", "-B", "compile", goal, "-DincludeScope=runtime", f"-Dmdep.outputFile={listing}")
-
-        class_path = f"{TARGET / name}:{project / 'target/classes'}:{listing.read_text().strip()}"
-        build(HERE / "java/src/bench", "javac", "-cp", class_path, "-d", TARGET / name, "Load.java", f"{name}Load.java")
-        commands[name] = ["java", "-Xms512m", "-Xmx512m", "-cp", class_path, f"bench.{name}Load"]
-    return lambda library: commands["Etcd" if library == "jetcd" else "Kvstore"]
-
-
-def rust() -> Callable[[str], list[str]]:
-    build(HERE / "rust", "cargo", "build", "--quiet", "--locked", "--release", "--examples", "--target-dir", TARGET)
-    return lambda _: [str(TARGET / "release/examples/load")]
-
-
-BUILDERS: dict[str, Callable[[], Callable[[str], list[str]]]] = {
-    "go": go,
-    "node": node,
-    "python": python,
-    "python-threads": lambda: python("threads"),
-    "java": java,
-    "rust": rust,
-}
 
 
 @contextmanager
@@ -176,6 +122,47 @@ def compare(row: Row, generators: list[Generator], callers: int, options: argpar
         print("|", " | ".join(map(str, cells)), "|", flush=True)
 
 
+def print_calls(options: argparse.Namespace) -> None:
+    commands = {name: builder() for name, builder in BUILDERS.items() if name in (options.only or BUILDERS)}
+    print("| Client | Nodes | Rival | Callers | Call | Per second | Without pipelining | Rival's | Ratio (range)", end="")
+    print(" | Client + server CPU, µs | Rival's |\n" + "|---" * 11 + "|")
+
+    for row in (row for row in ROWS if row.client in commands):
+        with cluster(options.kvstore, row.nodes) as ours, rival_servers(row.nodes, options.etcd) as theirs, ExitStack() as stack:
+            libraries = (("kvstore", ours), ("kvstore-unary", ours), (row.rival, theirs))
+            generators = [Generator(commands[row.client](name), name, servers, stack) for name, servers in libraries]
+            for callers in options.callers:
+                compare(row, generators, callers, options)
+
+
+def print_costs(client: str, command: list[str], ours: list[Node], theirs: list[Node], rounds: int) -> None:
+    """Runs a program that prints `LIBRARY WORK OURS BASELINE` for each work, in microseconds, and adds the ratios."""
+    ports = ([it.peer_port for it in ours], [it.http_port for it in theirs])
+    addresses = [",".join(f"127.0.0.1:{port}" for port in each) for each in ports]
+    for line in subprocess.check_output([*command, *addresses, str(rounds)], text=True).splitlines():
+        library, work, *cells = line.split("\t")
+        cost, baseline = map(float, cells)
+        print(f"| {client} | {library} | {work} | {cost:,.0f} | {baseline:,.0f} | {cost / baseline:.2f} |", flush=True)
+
+
+def print_values(options: argparse.Namespace) -> None:
+    commands = {name: builder() for name, builder in TYPED_BUILDERS.items() if name in (options.only or TYPED_BUILDERS)}
+    print("\n| Client | Library | Work | CPU time, µs | With Redis's client | Ratio |\n" + "|---" * 6 + "|")
+    for client, command in commands.items():
+        with cluster(options.kvstore, 1) as ours, rival_servers(1, options.etcd) as theirs:
+            print_costs(client, command, ours, theirs, options.rounds)
+
+
+def print_locks(options: argparse.Namespace) -> None:
+    if "go" not in (options.only or BUILDERS):
+        return
+
+    command = locks()
+    print("\n| Client | Library | Work | Per acquisition, µs | etcd's | Ratio |\n" + "|---" * 6 + "|")
+    with cluster(options.kvstore, 3) as ours, rival_servers(3, options.etcd) as theirs:
+        print_costs("go", command, ours, theirs, options.rounds)
+
+
 def executable(name: str) -> str:
     if found := shutil.which(name):
         return os.path.abspath(found)
@@ -186,6 +173,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--kvstore", type=executable, default=str(ROOT / "target/dist/kvstore"), help="kvstore binary")
     parser.add_argument("--etcd", type=executable, default="etcd", help="etcd binary")
+    parser.add_argument("--table", action="append", choices=TABLES, help="print only this table; may be repeated")
     parser.add_argument("--only", action="append", choices=list(BUILDERS), help="run only this client; may be repeated")
     parser.add_argument("--callers", type=int, nargs="+", default=[64, 1], help="callers that share one client")
     parser.add_argument("--rounds", type=int, default=3, help="measurements per workload and client")
@@ -197,16 +185,9 @@ def main() -> None:
         parser.error(f"{tempfile.gettempdir()} is on tmpfs, where fdatasync is free; choose a disk with TMPDIR")
 
     TARGET.mkdir(exist_ok=True)
-    commands = {name: builder() for name, builder in BUILDERS.items() if name in (options.only or BUILDERS)}
-    print("| Client | Nodes | Rival | Callers | Call | Per second | Without pipelining | Rival's | Ratio (range)", end="")
-    print(" | Client + server CPU, µs | Rival's |\n" + "|---" * 11 + "|")
-
-    for row in (row for row in ROWS if row.client in commands):
-        with cluster(options.kvstore, row.nodes) as ours, rival_servers(row.nodes, options.etcd) as theirs, ExitStack() as stack:
-            libraries = (("kvstore", ours), ("kvstore-unary", ours), (row.rival, theirs))
-            generators = [Generator(commands[row.client](name), name, servers, stack) for name, servers in libraries]
-            for callers in options.callers:
-                compare(row, generators, callers, options)
+    for table, run in zip(TABLES, (print_calls, print_values, print_locks)):
+        if table in (options.table or TABLES):
+            run(options)
 
 
 if __name__ == "__main__":
