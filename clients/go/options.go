@@ -84,32 +84,33 @@ var callNames = map[calls]string{
 }
 
 type options struct {
-	ttl         *uint32
-	ifVersion   *uint64
-	unchanged   *Entry
-	requestID   *string
-	consistency Consistency
-	prefix      *string
-	start, end  string
-	starts      []string // every value given, to detect conflicts
-	ends        []string
-	limit       *uint64
-	pageSize    *uint32
-	reverse     bool
-	keysOnly    bool
-	all         bool
-	perShard    bool
-	window      int
-	conditions  []*pb.Condition
-	operations  []*pb.Operation
-	otherwise   []*pb.Operation
-	keys        []string
-	prefixes    []string // for Watch, which takes several
-	token       string
-	state       bool
-	resume      *string
-	queued      bool
-	progress    bool
+	ttl              *uint32
+	ifVersion        *uint64
+	unchanged        *Entry
+	requestID        *string
+	consistency      Consistency
+	prefix           *string
+	start, end       string
+	starts           []string // every value given, to detect conflicts
+	ends             []string
+	limit            *uint64
+	pageSize         *uint32
+	reverse          bool
+	keysOnly         bool
+	all              bool
+	perShard         bool
+	window           int
+	conditions       []*pb.Condition
+	unchangedEntries map[string]*Entry // those of the Unchanged conditions, by key
+	operations       []Operation
+	otherwise        []Operation
+	keys             []string
+	prefixes         []string // for Watch, which takes several
+	token            string
+	state            bool
+	resume           *string
+	queued           bool
+	progress         bool
 
 	keepTTL      bool
 	ifExists     bool

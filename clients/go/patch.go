@@ -73,7 +73,7 @@ func OpPatch(key string, patch Patch, options ...Option) Operation {
 	} else {
 		message.Patch = &pb.PatchOperation_JsonPatch{JsonPatch: patch.text}
 	}
-	return Operation{&pb.Operation{Kind: &pb.Operation_Patch{Patch: message}}, cmp.Or(err, patch.check())}
+	return Operation{message: &pb.Operation{Kind: &pb.Operation_Patch{Patch: message}}, err: cmp.Or(err, patch.check())}
 }
 
 func (p Patch) request(key string, given []Option) (*pb.PatchRequest, error) {

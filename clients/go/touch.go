@@ -47,7 +47,7 @@ func OpPersist(key string) Operation {
 
 func opTouch(touch *pb.TouchOperation, err error) Operation {
 	err = cmp.Or(err, checkText(reasonInvalidKey, "the key", touch.Key))
-	return Operation{&pb.Operation{Kind: &pb.Operation_Touch{Touch: touch}}, err}
+	return Operation{message: &pb.Operation{Kind: &pb.Operation_Touch{Touch: touch}}, err: err}
 }
 
 func touch(key string, ttl time.Duration, given []Option) (*pb.TouchRequest, error) {

@@ -4,19 +4,22 @@ import (
 	"context"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // Condition is a transaction condition. See [Absent], [Exists], [Unchanged], [HasVersion], [HasValue], [HasText],
 // [HasRaw], [HasLease] and [Matches].
 type Condition struct {
 	message *pb.Condition
-	err     error // why it cannot be sent
+	entry   *Entry // for Unchanged
+	err     error  // why it cannot be sent
 }
 
 // Operation is a transaction operation. See [OpPut], [OpPutText], [OpPutRaw], [OpGet], [OpDelete],
 // [OpAdd], [OpPatch], [OpTouch] and [OpPersist].
 type Operation struct {
 	message *pb.Operation
+	value   *any  // for OpPut, because an update needs the type
 	err     error // why it cannot be sent
 }
 
@@ -79,13 +82,15 @@ func condition(key string, message *pb.Condition, err error) Condition {
 	if err == nil {
 		err = checkText(reasonInvalidKey, "the key", key)
 	}
-	return Condition{message, err}
+	return Condition{message: message, err: err}
 }
 
 // OpPut stores a value, like [Client.Put]. Options: [WithTTL], [WithKeepTTL], [WithLease].
 func OpPut(key string, value any, options ...Option) Operation {
 	text, err := encode(value)
-	return opPut(key, &pb.PutOperation{Content: &pb.PutOperation_Value{Value: text}}, err, options)
+	operation := opPut(key, &pb.PutOperation{Content: &pb.PutOperation_Value{Value: text}}, err, options)
+	operation.value = &value
+	return operation
 }
 
 // OpPutText is like OpPut, but stores already encoded JSON text byte for byte.
@@ -105,20 +110,22 @@ func opPut(key string, put *pb.PutOperation, err error, given []Option) Operatio
 		o, err = single(callOpPut, key, given)
 		put.Key, put.Ttl, put.KeepTtl, put.Lease = key, o.ttl, o.keepTTL, o.lease
 	}
-	return Operation{&pb.Operation{Kind: &pb.Operation_Put{Put: put}}, err}
+	return Operation{message: &pb.Operation{Kind: &pb.Operation_Put{Put: put}}, err: err}
 }
 
 // OpGet reads a key as it was before the transaction.
 func OpGet(key string) Operation {
 	return Operation{
-		&pb.Operation{Kind: &pb.Operation_Get{Get: &pb.GetOperation{Key: key}}}, checkText(reasonInvalidKey, "the key", key),
+		message: &pb.Operation{Kind: &pb.Operation_Get{Get: &pb.GetOperation{Key: key}}},
+		err:     checkText(reasonInvalidKey, "the key", key),
 	}
 }
 
 // OpDelete deletes a key if it exists.
 func OpDelete(key string) Operation {
 	return Operation{
-		&pb.Operation{Kind: &pb.Operation_Delete{Delete: &pb.DeleteOperation{Key: key}}}, checkText(reasonInvalidKey, "the key", key),
+		message: &pb.Operation{Kind: &pb.Operation_Delete{Delete: &pb.DeleteOperation{Key: key}}},
+		err:     checkText(reasonInvalidKey, "the key", key),
 	}
 }
 
@@ -128,7 +135,7 @@ func OpDelete(key string) Operation {
 func OpAdd(key string, by int64, options ...Option) Operation {
 	o, err := single(callOpAdd, key, options)
 	add := &pb.AddOperation{Key: key, By: by, Pointer: o.pointer, Ttl: o.ttl}
-	return Operation{&pb.Operation{Kind: &pb.Operation_Add{Add: add}}, err}
+	return Operation{message: &pb.Operation{Kind: &pb.Operation_Add{Add: add}}, err: err}
 }
 
 // When sets the conditions. Without conditions, the operations in [Do] always run. For Txn.
@@ -139,6 +146,12 @@ func When(conditions ...Condition) Option {
 				return condition.err
 			}
 			o.conditions = append(o.conditions, condition.message)
+			if condition.entry != nil {
+				if o.unchangedEntries == nil {
+					o.unchangedEntries = map[string]*Entry{}
+				}
+				o.unchangedEntries[condition.entry.Key] = condition.entry
+			}
 		}
 		return nil
 	}}
@@ -154,14 +167,45 @@ func Otherwise(operations ...Operation) Option {
 	return Option{"Otherwise", callTxn, func(o *options) error { return appendTo(&o.otherwise, operations) }}
 }
 
-func appendTo(list *[]*pb.Operation, operations []Operation) error {
+func appendTo(list *[]Operation, operations []Operation) error {
 	for _, operation := range operations {
 		if operation.err != nil {
 			return operation.err
 		}
-		*list = append(*list, operation.message)
+		*list = append(*list, operation)
 	}
 	return nil
+}
+
+func txnRequest(o options) (*pb.TxnRequest, error) {
+	operations, err := messagesOf(o.operations, o.unchangedEntries)
+	if err != nil {
+		return nil, err
+	}
+	otherwise, err := messagesOf(o.otherwise, nil)
+	return &pb.TxnRequest{
+		Conditions: o.conditions, Operations: operations, Otherwise: otherwise, RequestId: o.requestID, Comment: o.comment,
+	}, err
+}
+
+// messagesOf makes each put an update if unchanged has an entry for its key.
+func messagesOf(operations []Operation, unchanged map[string]*Entry) ([]*pb.Operation, error) {
+	messages := make([]*pb.Operation, len(operations))
+	for i, operation := range operations {
+		messages[i] = operation.message
+		put := operation.message.GetPut()
+		if entry := unchanged[put.GetKey()]; entry != nil && operation.value != nil {
+			text, err := mergeUpdate(entry, *operation.value, put.GetValue())
+			if err != nil {
+				return nil, err
+			}
+
+			// The application may use the operation again.
+			messages[i] = proto.CloneOf(operation.message)
+			messages[i].GetPut().Content = &pb.PutOperation_Value{Value: text}
+		}
+	}
+	return messages, nil
 }
 
 // Txn atomically checks conditions and runs operations on any keys:
@@ -174,9 +218,11 @@ func (c *Client) Txn(ctx context.Context, options ...Option) (*TxnResult, error)
 	if err != nil {
 		return nil, err
 	}
-	request := &pb.TxnRequest{
-		Conditions: o.conditions, Operations: o.operations, Otherwise: o.otherwise, RequestId: o.requestID, Comment: o.comment,
+	request, err := txnRequest(o)
+	if err != nil {
+		return nil, err
 	}
+
 	answer, err := invoke(ctx, c, write, request, stubs.Txn)
 	if err != nil {
 		return nil, err

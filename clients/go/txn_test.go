@@ -128,7 +128,10 @@ func TestTxnIsRoutedByAnyOfItsKeys(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		request := &pb.TxnRequest{Conditions: o.conditions, Operations: o.operations, Otherwise: o.otherwise}
+		request, err := txnRequest(o)
+		if err != nil {
+			t.Fatal(err)
+		}
 		if key, keyed := routingKey(request); key != "k" || !keyed {
 			t.Fatalf("%v: got %q, %v", request, key, keyed)
 		}

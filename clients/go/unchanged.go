@@ -17,11 +17,13 @@ func WithIfUnchanged(entry *Entry) Option {
 	})
 }
 
-// Unchanged holds if the key is as a Get returned it: at the entry's version, or still missing if entry is nil. Unlike
-// [WithIfUnchanged], it does not make a put an update, so [OpPut] replaces the document.
+// Unchanged holds if the key is as a Get returned it: at the entry's version, or still missing if entry is nil. As with
+// [WithIfUnchanged], an [OpPut] of the key is then an update.
 func Unchanged(key string, entry *Entry) Condition {
 	test := &pb.Condition_Version{Version: versionOf(entry)}
-	return condition(key, &pb.Condition{Test: test}, checkReadOf(key, entry))
+	unchanged := condition(key, &pb.Condition{Test: test}, checkReadOf(key, entry))
+	unchanged.entry = entry
+	return unchanged
 }
 
 func versionOf(entry *Entry) uint64 {

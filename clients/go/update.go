@@ -13,8 +13,16 @@ import (
 // encodeUpdate returns the JSON text that stores value in the place of entry, which may be nil.
 func encodeUpdate(entry *Entry, value any) (string, error) {
 	text, err := encode(value)
-	if err != nil || entry == nil || entry.Text == text || entry.Text == "null" {
-		return text, err
+	if err != nil {
+		return "", err
+	}
+	return mergeUpdate(entry, value, text)
+}
+
+// mergeUpdate is like encodeUpdate, for a value that has been encoded as text.
+func mergeUpdate(entry *Entry, value any, text string) (string, error) {
+	if entry == nil || entry.Text == text || entry.Text == "null" {
+		return text, nil
 	}
 
 	var valueType *jsonType

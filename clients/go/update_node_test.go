@@ -154,6 +154,11 @@ func TestEveryKindOfReadAndUpdateKeepsUnknownMembers(t *testing.T) {
 			_, err := session.Put(ctx, key, older, kvstore.WithIfUnchanged(change.Entry)).Wait(ctx)
 			return err
 		},
+		"txn": func() error {
+			read := succeeds(kvstore.As[person](client.Get(ctx, key)))(t)
+			_, err := client.Txn(ctx, kvstore.Do(kvstore.OpPut(key, older)), kvstore.When(kvstore.Unchanged(key, read.Entry)))
+			return err
+		},
 		"transact": func() error {
 			return client.Transact(ctx, func(tx *kvstore.Transaction) error {
 				_, err := kvstore.As[person](tx.Get(key))

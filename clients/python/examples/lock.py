@@ -8,9 +8,18 @@ import sys
 import time
 from contextlib import suppress
 
-from kvstore import Client, LockLost, put
+from kvstore import Client, Lock, LockLost
 
 LOCK, REPORT = "examples/lock", "examples/report"
+
+
+def write(lock: Lock, report: int) -> bool:
+    """Stores a report, unless the lock has been lost."""
+    try:
+        lock.transact(lambda t: t.put(REPORT, report, ttl=60))
+    except LockLost:
+        return False
+    return True
 
 
 def hold(kv: Client, me: str, ttl: int) -> None:
@@ -31,10 +40,10 @@ def main() -> None:
             return
         with kv.lock(LOCK) as first:
             print("the lock is taken:", kv.try_lock(LOCK) is None)
-            print("the holder writes:", kv.txn(when=[first.guard], do=[put(REPORT, 1, ttl=60)]).succeeded)
+            print("the holder writes:", write(first, 1))
         with kv.lock(LOCK, timeout=30) as second:
             print("the next token is greater:", second.token > first.token)
-            print("the former holder writes:", kv.txn(when=[first.guard], do=[put(REPORT, 2, ttl=60)]).succeeded)
+            print("the former holder writes:", write(first, 2))
 
 
 if __name__ == "__main__":

@@ -16,7 +16,7 @@ import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field
 from pydantic.alias_generators import to_camel
 
-from kvstore import Client, DecodeError, Entry
+from kvstore import Client, DecodeError, Entry, put, unchanged
 
 
 class Flag(BaseModel, extra="forbid"):
@@ -302,6 +302,17 @@ def test_cache_keeps_the_last_valid_value_and_recovers(kv, key):
 
         kv.put(f"{key}a", Straight(a=3))
         assert events.get(timeout=30) == Straight(a=3)
+
+
+def test_put_after_an_unchanged_condition_is_an_update(kv, key):
+    kv.put(key, {"a": 1, "email": "x"})
+    entry = kv.get(key)
+    write = put(key, entry.decode(Straight).model_copy(update={"a": 2}))
+
+    assert kv.txn(when=[unchanged(key, entry)], do=[write])
+    assert kv.get(key).json() == {"a": 2, "email": "x", "kind": "straight", "b": 0}
+    assert kv.txn(do=[write])
+    assert "email" not in kv.get(key).json()
 
 
 def test_typed_cache_accepts_unknown_members_and_its_entries_update(kv, key, caplog):

@@ -179,7 +179,7 @@ def test_function_runs_again_when_a_key_has_changed(open_client: Open, serve: Se
     assert [[(each.key, each.version) for each in request.conditions] for request in sent] == [
         [("a", version), ("none", 0)] for version in (1, 2, 3)
     ]
-    assert [str(each) for each in sent[0].operations] == [str(put("a", 2, ttl=9)), str(delete("b"))]
+    assert [str(each) for each in sent[0].operations] == [str(put("a", 2, ttl=9).message), str(delete("b"))]
     assert len({request.request_id for request in sent}) == 3
 
 
@@ -305,7 +305,7 @@ def test_wait_before_the_next_run_doubles_up_to_its_limit(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize(("ttl", "seconds"), [(1.5, 2), (timedelta(microseconds=1), 1), (timedelta(days=1), 86_400)])
 def test_ttl_is_rounded_up(ttl: float | timedelta, seconds: int) -> None:
-    assert put("a", 1, ttl=ttl).put.ttl == seconds
+    assert put("a", 1, ttl=ttl).message.put.ttl == seconds
 
 
 def test_adds_are_summed_and_read_nothing(open_client: Open, endpoints: str, key: str) -> None:

@@ -96,7 +96,7 @@ def holder(kind, value):
 
 
 def encode(value):
-    return kvstore.put("k", value).put.value
+    return kvstore.put("k", value).message.put.value
 
 
 def decode(text, kind):

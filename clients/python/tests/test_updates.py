@@ -260,7 +260,7 @@ def test_value_that_would_not_read_back_is_rejected(value, message):
     ],
 )
 def test_ordinary_value_is_accepted(value):
-    assert kvstore.put("k", value).put.value
+    assert kvstore.put("k", value).message.put.value
 
 
 def test_plain_types_are_not_read_back(monkeypatch):

@@ -38,7 +38,7 @@ import { bounds, freshness, lowerBound, readRoute, writeFields, writeRoute } fro
 import type { Router } from "./routing.js";
 import { Runs } from "./runs.js";
 import type { Transaction } from "./transact.js";
-import { sendTxn, txnRequest, type TxnOptions, type TxnResult } from "./txn.js";
+import { sendTxn, updatingTxnRequest, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
 /** The key of the method through which `keyHistory` and `aggregate` share a client's connections. */
@@ -224,7 +224,7 @@ export abstract class BaseClient {
   /** Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not. */
   async txn(options: TxnOptions): Promise<TxnResult> {
     checkOptions("txn", options, SCHEMAS.txn);
-    return sendTxn(this.#calls, { ...txnRequest(options), ...commentOf(options) }, options);
+    return sendTxn(this.#calls, { ...(await updatingTxnRequest(options)), ...commentOf(options) }, options);
   }
 
   /**

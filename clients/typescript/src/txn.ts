@@ -17,6 +17,7 @@ import { fieldTestMessage, type FieldTest, type JsonPatchOperation } from "./doc
 import { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
 import { jsonText } from "./json.js";
+import { lastRead } from "./last-read.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import { writeRoute } from "./requests.js";
 import type { ExpiryOptions } from "./transact.js";
@@ -86,9 +87,35 @@ export interface TxnResult {
 
 const I64_MAX = 0x7fff_ffff_ffff_ffffn;
 
-/** Returns the condition that `key` is as a read returned it: it has the entry's version, or is still missing. */
+/** The entry of each condition that `unchanged` has returned. */
+const unchangedEntries = new WeakMap<Condition, Entry | undefined>();
+
+/**
+ * Returns the condition that `key` is as a read returned it: it has the entry's version, or is still missing. As with
+ * `ifUnchanged`, a put of the key then keeps the members that the schema of the read does not know.
+ */
 export function unchanged(key: string, entry: Entry | undefined): Condition {
-  return { key, version: entryVersion("unchanged", key, entry) };
+  const condition = { key, version: entryVersion("unchanged", key, entry) };
+  unchangedEntries.set(condition, entry);
+  return condition;
+}
+
+/** Like `txnRequest`, but makes each put an update if its key has the condition `unchanged`. */
+export async function updatingTxnRequest(options: TxnOptions): Promise<TxnRequest> {
+  const [when, operations] = [Array.from(options.when ?? []), Array.from(options.do ?? [])];
+  const request = txnRequest({ ...options, when, do: operations });
+  const entries = new Map(when.filter((condition) => unchangedEntries.has(condition)).map((condition) => [condition.key, unchangedEntries.get(condition)]));
+
+  const updates = request.operations.map(async ({ kind }, index) => {
+    const { value } = operations[index] as Members;
+    const previous = kind.case === "put" && value !== undefined ? entries.get(kind.value.key) : undefined;
+    const reader = lastRead(previous)?.reader;
+    if (kind.case === "put" && previous && reader) {
+      kind.value.content = { case: "value", value: await reader.encodeUntyped(kind.value.key, value, previous) };
+    }
+  });
+  await Promise.all(updates);
+  return request;
 }
 
 export function txnRequest({ when = [], do: operations = [], otherwise = [], requestId }: TxnOptions): TxnRequest {

@@ -8,7 +8,7 @@ import { setImmediate } from "node:timers/promises";
 import * as v from "valibot";
 import { z } from "zod";
 
-import { type StandardSchema, typed, type TypedEntry } from "../src/node.js";
+import { type StandardSchema, typed, type TypedEntry, unchanged } from "../src/node.js";
 import { testServer } from "./server.js";
 
 const kv = testServer.client;
@@ -56,6 +56,16 @@ test("an update keeps unknown members after every kind of read", async () => {
     await users.put("k", { name: "Grace" }, { ifUnchanged: await read() });
     assert.deepEqual(await stored(), GRACE);
   }
+});
+
+test("a put after an unchanged condition is an update", async () => {
+  await kv.put("k", ADA);
+  const put = { put: "k", value: { name: "Grace" } };
+  await kv.txn({ when: [unchanged("k", await users.get("k")), { key: "k", exists: true }], do: [put] });
+  assert.deepEqual(await stored(), GRACE);
+
+  await kv.txn({ do: [put] });
+  assert.deepEqual(await stored(), put.value);
 });
 
 test("an untyped put merges through the schema of the read", async () => {

@@ -21,7 +21,7 @@ class Ledger:
 
     def create_index(self) -> None:
         """Indexes each member's expenses by time. Repeating this is harmless."""
-        self._kv.create_index("expenses-by-time", prefix="expenses/", fields=["/at"], segments=2)
+        self._kv.create_index("expenses-by-time", prefix="expenses/", fields=["time(/at)"], segments=2)
 
     def sign_up(self, name: str, email: str) -> Member:
         member = Member(uuid4(), name, email)
@@ -73,7 +73,7 @@ class Ledger:
     def between(self, member: Member, start: datetime, end: datetime) -> list[Expense]:
         """Returns the expenses from `start` up to, but excluding, `end`, oldest first."""
         period = [field("/at", ">=", start), field("/at", "<", end)]
-        entries = self._kv.query(prefix=f"expenses/{member.id}/", filter=period, order_by="/at")
+        entries = self._kv.query(prefix=f"expenses/{member.id}/", filter=period, order_by="/at", as_time=["/at"])
         return [entry.decode(Expense) for entry in entries]
 
     def pay(self, member: Member) -> int:

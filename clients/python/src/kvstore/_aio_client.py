@@ -33,11 +33,10 @@ from kvstore._routing import LoopRouter
 from kvstore._security import security_of
 from kvstore._streams import Slot, StreamPool
 from kvstore._transact import AsyncTransaction, Runs
-from kvstore._txn import TxnResult, txn
+from kvstore._txn import TxnCondition, TxnOperation, TxnResult, txn
 from kvstore._watch import Change, Watching
 from kvstore.errors import VersionMismatch
 from kvstore.v1.kv_pb2 import Condition, FieldTest
-from kvstore.v1.kv_pb2 import Operation as TxnOperation
 
 if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
@@ -397,7 +396,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
     async def txn(
         self,
         *,
-        when: Iterable[Condition] = (),
+        when: Iterable[TxnCondition] = (),
         do: Iterable[TxnOperation] = (),
         otherwise: Iterable[TxnOperation] = (),
         request_id: str | None = None,

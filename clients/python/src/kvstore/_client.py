@@ -32,11 +32,10 @@ from kvstore._session import Session
 from kvstore._streams import Slot, StreamPool
 from kvstore._transact import Runs, Transaction
 from kvstore._transport import Interceptor
-from kvstore._txn import TxnResult, txn
+from kvstore._txn import TxnCondition, TxnOperation, TxnResult, txn
 from kvstore._watch import Change, Watching
 from kvstore.errors import VersionMismatch
 from kvstore.v1.kv_pb2 import Condition, FieldTest
-from kvstore.v1.kv_pb2 import Operation as TxnOperation
 
 if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceStub
@@ -394,7 +393,7 @@ class Client(QueryMethods, HistoryMethods):
     def txn(
         self,
         *,
-        when: Iterable[Condition] = (),
+        when: Iterable[TxnCondition] = (),
         do: Iterable[TxnOperation] = (),
         otherwise: Iterable[TxnOperation] = (),
         request_id: str | None = None,

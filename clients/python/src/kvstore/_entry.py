@@ -116,7 +116,11 @@ def inherit_types(successor: Entry, earlier: Entry) -> None:
 
 def text_to_put(value: object, read: object) -> bytes:
     """Encodes the value of a put. If `read` is an entry with a typed read, keeps what that type does not know."""
-    new = arguments.json_bytes("value", value)
+    return merged_text(value, arguments.json_bytes("value", value), read)
+
+
+def merged_text(value: object, new: bytes, read: object) -> bytes:
+    """Like `text_to_put`, for a value whose text is `new`."""
     if isinstance(read, Entry) and read.text is not None and (kinds := getattr(read, "_kinds", None)):
         return updated_text(read.key, read.text, kinds, value, new)
     return new

@@ -6,7 +6,7 @@ from typing import cast
 
 from kvstore import _arguments as arguments
 from kvstore._arguments import Ttl
-from kvstore._entry import Entry, entry
+from kvstore._entry import Entry, entry, merged_text
 from kvstore._operations import Operation, new_request_id, version_read
 from kvstore.v1 import kv_pb2
 
@@ -40,6 +40,27 @@ class TxnResult:
         return self.succeeded
 
 
+@dataclass(frozen=True, slots=True)
+class Unchanged:
+    """The condition of `unchanged`, whose entry a put of the same key updates."""
+
+    message: kv_pb2.Condition
+    entry: Entry | None
+
+
+@dataclass(frozen=True, slots=True)
+class Put:
+    """The operation of `put`. An update needs the type of its value."""
+
+    message: kv_pb2.Operation
+    value: object
+
+
+# `unchanged` and `put` return these unions, so that a type checker infers them for a mixed list.
+type TxnCondition = kv_pb2.Condition | Unchanged
+type TxnOperation = kv_pb2.Operation | Put
+
+
 def absent(key: str) -> kv_pb2.Condition:
     """Holds if the key is missing."""
     return kv_pb2.Condition(key=arguments.text("key", key), exists=False)
@@ -60,9 +81,12 @@ def has_version(key: str, version: int) -> kv_pb2.Condition:
     return kv_pb2.Condition(key=arguments.text("key", key), version=checked)
 
 
-def unchanged(key: str, entry: Entry | None) -> kv_pb2.Condition:
-    """Holds if the key is as a `get` returned it: it has the entry's version, or is still missing."""
-    return has_version(key, version_read("entry", key, entry))
+def unchanged(key: str, entry: Entry | None) -> TxnCondition:
+    """Holds if the key is as a `get` returned it: it has the entry's version, or is still missing.
+
+    A `put` of the key then keeps the members that the type of the entry's read does not know, as with `if_unchanged`.
+    """
+    return Unchanged(has_version(key, version_read("entry", key, entry)), entry)
 
 
 def has_value(key: str, value: object) -> kv_pb2.Condition:
@@ -94,12 +118,9 @@ def has_lease(key: str, lease: int) -> kv_pb2.Condition:
 
 def put(
     key: str, value: object, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
-) -> kv_pb2.Operation:
+) -> TxnOperation:
     """Stores any JSON-serializable value, like `Client.put`."""
-    expiry = arguments.expiry(ttl, keep_ttl, lease)
-    return kv_pb2.Operation(
-        put=kv_pb2.PutOperation(key=arguments.text("key", key), value=arguments.json_text("value", value), **expiry)
-    )
+    return Put(put_text(key, arguments.json_text("value", value), ttl=ttl, keep_ttl=keep_ttl, lease=lease), value)
 
 
 def put_text(
@@ -181,19 +202,41 @@ def add(key: str, by: int = 1, *, pointer: str | None = None, ttl: Ttl | None = 
 
 
 def txn(
-    when: Iterable[kv_pb2.Condition],
-    do: Iterable[kv_pb2.Operation],
-    otherwise: Iterable[kv_pb2.Operation] = (),
+    when: Iterable[TxnCondition],
+    do: Iterable[TxnOperation],
+    otherwise: Iterable[TxnOperation] = (),
     request_id: str | None = None,
 ) -> Operation[TxnResult]:
     """Atomically checks conditions and runs operations on several keys."""
+    conditions, entries = _messages("when", when, kv_pb2.Condition)
+    operations, values = _messages("do", do, kv_pb2.Operation)
     request = kv_pb2.TxnRequest(
-        conditions=arguments.instances("when", when, kv_pb2.Condition),
-        operations=arguments.instances("do", do, kv_pb2.Operation),
-        otherwise=arguments.instances("otherwise", otherwise, kv_pb2.Operation),
+        conditions=conditions,
+        operations=operations,
+        otherwise=_messages("otherwise", otherwise, kv_pb2.Operation)[0],
         request_id=new_request_id(request_id),
     )
+
+    read = {conditions[position].key: found for position, found in entries.items()}
+    for position, value in values.items():
+        written = request.operations[position].put
+        if written.key in read:
+            written.value = merged_text(value, written.value.encode(), read[written.key]).decode()
     return Operation("txn", request, _result, write=True, key=_some_key(request))
+
+
+def _messages[M](name: str, given: object, kind: type[M]) -> tuple[list[M], dict[int, object]]:
+    """Returns the messages of a list, and by position the entry of each `Unchanged` or the value of each `Put`."""
+    sources: dict[int, object] = {}
+    if isinstance(given, Iterable):
+        given = list(given)
+        for position, each in enumerate(given):
+            if isinstance(each, (Unchanged, Put)):
+                given[position], sources[position] = (
+                    each.message,
+                    each.entry if isinstance(each, Unchanged) else each.value,
+                )
+    return arguments.instances(name, given, kind), sources
 
 
 def _some_key(request: kv_pb2.TxnRequest) -> str | None:

@@ -9,8 +9,17 @@ public final class Condition {
   private final String key;
   private final BiConsumer<io.github.kvstore.v1.Condition.Builder, Json> test;
 
+  /** The entry of {@link #unchanged}, which a put of its key updates, or null. */
+  final Entry entry;
+
   private Condition(String key, BiConsumer<io.github.kvstore.v1.Condition.Builder, Json> test) {
+    this(key, null, test);
+  }
+
+  private Condition(
+      String key, Entry entry, BiConsumer<io.github.kvstore.v1.Condition.Builder, Json> test) {
     this.key = Checks.key(key);
+    this.entry = entry;
     this.test = test;
   }
 
@@ -30,9 +39,15 @@ public final class Condition {
     return new Condition(key, (condition, json) -> condition.setVersion(version));
   }
 
-  /** The key is as a get returned it: with the entry's version, or still missing. */
+  /**
+   * The key is as a get returned it: with the entry's version, or still missing. As with {@link
+   * PutOptions#ifUnchanged}, a put of the key then keeps the members that the read's type does not
+   * know.
+   */
   public static Condition unchanged(String key, Optional<Entry> entry) {
-    return version(key, ExpectedVersion.of(entry).forKey(key));
+    long version = ExpectedVersion.of(entry).forKey(key);
+    return new Condition(
+        key, entry.orElse(null), (condition, json) -> condition.setVersion(version));
   }
 
   /** The key holds this JSON text, byte for byte. */

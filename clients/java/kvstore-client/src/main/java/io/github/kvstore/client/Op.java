@@ -6,6 +6,7 @@ import io.github.kvstore.v1.Operation;
 import io.github.kvstore.v1.PatchOperation;
 import io.github.kvstore.v1.PutOperation;
 import java.time.Duration;
+import java.util.Map;
 import java.util.function.BiConsumer;
 
 /**
@@ -14,9 +15,18 @@ import java.util.function.BiConsumer;
  * instead.
  */
 public final class Op {
-  private final BiConsumer<Operation.Builder, Json> writer;
+  private final UpdateWriter writer;
+
+  /** Takes the entries of the {@code unchanged} conditions, by key. */
+  private interface UpdateWriter {
+    void write(Operation.Builder op, Json json, Map<String, Entry> unchanged);
+  }
 
   private Op(BiConsumer<Operation.Builder, Json> writer) {
+    this((op, json, _) -> writer.accept(op, json));
+  }
+
+  private Op(UpdateWriter writer) {
     this.writer = writer;
   }
 
@@ -34,7 +44,8 @@ public final class Op {
   /** Like {@link #put(String, Object)}, with options. */
   public static Op put(String key, Object value, PutOptions options) {
     PutOperation put = putOperation(key, options);
-    return new Op((op, json) -> op.setPut(put.toBuilder().setValue(json.encode(value))));
+    return new Op((op, json, unchanged) ->
+        op.setPut(put.toBuilder().setValue(Update.encode(json, unchanged.get(key), value))));
   }
 
   /** Stores JSON text byte for byte. */
@@ -140,8 +151,12 @@ public final class Op {
   }
 
   Operation toProto(Json json) {
+    return toProto(json, Map.of());
+  }
+
+  Operation toProto(Json json, Map<String, Entry> unchanged) {
     var op = Operation.newBuilder();
-    writer.accept(op, json);
+    writer.write(op, json, unchanged);
     return op.build();
   }
 

@@ -1,7 +1,9 @@
 package io.github.kvstore.client;
 
 import io.github.kvstore.v1.TxnRequest;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.stream.Stream;
 
@@ -65,8 +67,15 @@ public final class Txn {
 
   TxnRequest toProto(Json json) {
     var request = TxnRequest.newBuilder().setRequestId(Checks.requestId(requestId));
-    conditions.forEach(condition -> request.addConditions(condition.toProto(json)));
-    operations.forEach(op -> request.addOperations(op.toProto(json)));
+    Map<String, Entry> unchanged = new HashMap<>();
+    for (Condition condition : conditions) {
+      request.addConditions(condition.toProto(json));
+      if (condition.entry != null) {
+        unchanged.put(condition.entry.key(), condition.entry);
+      }
+    }
+
+    operations.forEach(op -> request.addOperations(op.toProto(json, unchanged)));
     otherwise.forEach(op -> request.addOtherwise(op.toProto(json)));
     if (comment != null) {
       request.setComment(comment);

@@ -12,6 +12,7 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
 import java.util.UUID;
@@ -76,6 +77,17 @@ class UpdateTest {
     assertThatThrownBy(() -> update(json, stored, change))
         .isInstanceOf(InvalidArgumentException.class)
         .hasMessageContainingAll("\"k\"", "\"" + at + "\"", "use a patch");
+  }
+
+  @EachCodec
+  void putAfterAnUnchangedConditionIsAnUpdate(Json json) {
+    Entry entry = entry(json, "{'count':1,'email':'a'}");
+    Txn replacement = Txn.create().then(Op.put("k", entry.value(Order.class)));
+    Txn update = replacement.when(Condition.unchanged("k", Optional.of(entry)));
+
+    assertThat(update.toProto(json).getOperations(0).getPut().getValue()).contains("email");
+    assertThat(replacement.toProto(json).getOperations(0).getPut().getValue())
+        .doesNotContain("email");
   }
 
   @EachCodec
