@@ -336,6 +336,7 @@ pub(super) mod tests {
             kvstore_json::Patch::json_patch(r#"[{"op": "remove", "path": "/a"}]"#),
         ];
         let patches = patches.map(|patch| std::sync::Arc::new(patch.expect("a patch"))).to_vec();
+        let adds = prop::collection::vec((pointers(), any::<i64>()), 0..4);
         prop_oneof![
             any::<Option<TtlSeconds>>().prop_map(|ttl| Update::Touch { ttl }),
             values().prop_map(|value| Update::Replace { value }),
@@ -345,8 +346,8 @@ pub(super) mod tests {
             (any::<(i64, Option<TtlSeconds>, usize)>(), prop::option::of(pointers())).prop_map(
                 |((by, ttl, bytes_max), pointer)| Update::Add { by, pointer, ttl, bytes_max }
             ),
-            (prop::collection::vec((pointers(), any::<i64>()), 0..4), any::<(_, usize)>())
-                .prop_map(|(adds, (ttl, bytes_max))| Update::AddFields { adds, ttl, bytes_max }),
+            (adds, any::<Option<TtlSeconds>>(), any::<usize>())
+                .prop_map(|(adds, ttl, bytes_max)| Update::AddFields { adds, ttl, bytes_max }),
         ]
         .boxed()
     }

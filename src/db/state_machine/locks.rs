@@ -471,7 +471,7 @@ pub(super) fn malformed() -> Error {
 
 #[cfg(test)]
 mod tests {
-    use kvstore_core::command::{OperationResult, TxnOutcome, TxnPositions};
+    use kvstore_core::command::{OperationResult, TxnOutcome};
 
     use super::*;
 

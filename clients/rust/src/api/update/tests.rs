@@ -1,3 +1,5 @@
+//! Tests of the merge of an update.
+
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
