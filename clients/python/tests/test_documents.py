@@ -77,7 +77,7 @@ def test_keep_ttl_in_transact_follows_buffered_writes(serve: Serve) -> None:
     with Client(server.endpoint, route=False) as kv:
         kv.transact(write)
     assert list(server.requests[0].operations) == [
-        kvstore.put("a", 2, lease=7),
+        kvstore.put("a", 2, lease=7).message,
         kvstore.delete("b"),
-        kvstore.put("c", 2, keep_ttl=True),
+        kvstore.put("c", 2, keep_ttl=True).message,
     ]
