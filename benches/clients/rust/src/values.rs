@@ -1,4 +1,4 @@
-//! Measures the CPU time of typed values against `serde_json` with Redis's client, for `../values.py`.
+//! Measures the CPU time of typed values against `serde_json` with Redis's client.
 //! Its arguments are the addresses of kvstore and Redis, and the number of rounds.
 
 use cpu_time::ProcessTime;
