@@ -85,6 +85,11 @@ const DIFFERENCES: &[(&str, u16, &str)] = &[
     (r#"{"value":"1",}"#, 400, "JSON does not allow a trailing comma"),
     (r#"{"value":"\ud800"}"#, 400, "not valid Unicode"),
     ("&keys=129", 400, "128 parameters"),
+    // The fields of a watch include `queued`.
+    ("GET watch?other=1", 400, "prefixes, queued, startKey"),
+    (r#"GET watch {"other":1}"#, 400, "prefixes, queued, startKey"),
+    (r#"POST watch?other=1 {"keys":["a"]}"#, 400, "prefixes, queued, startKey"),
+    (r#"POST watch {"other":1}"#, 400, "prefixes, queued, startKey"),
     // The paths that accept a list include `query`.
     (r#"GET kv/range {"fields":["/n"]}"#, 400, "query, aggregate, watch or poll"),
 ];
