@@ -198,6 +198,11 @@ class PutRequest(_message.Message):
     minutes returns the original result without writing again. If absent, every call writes. Use a
     unique id for each write: a shard rejects a different write that reuses an id with
     INVALID_REQUEST_ID.
+
+    The form `kvseq.SLOT.NUMBER`, with 32 lowercase hex digits and a decimal number from 1, is a
+    sequenced id, which is cheaper and needs cluster version 8. Use a slot's next number only after
+    the write with its current number has succeeded, because a shard keeps only a slot's latest
+    result, and rejects earlier numbers with INVALID_REQUEST_ID.
     """
     keep_ttl: _builtins.bool
     """Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason
@@ -5163,7 +5168,7 @@ Global___TenantUsage: _TypeAlias = TenantUsage  # noqa: Y015
 
 @_typing.final
 class PipelineRequest(_message.Message):
-    """Calls that share a message of at most 128 KiB."""
+    """Calls that share a message."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5194,22 +5199,30 @@ class PipelinedCall(_message.Message):
     METHOD_FIELD_NUMBER: _builtins.int
     REQUEST_FIELD_NUMBER: _builtins.int
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    TRACEPARENT_FIELD_NUMBER: _builtins.int
+    TRACESTATE_FIELD_NUMBER: _builtins.int
     method: _builtins.str
-    """The name of the method: Get, Put, Delete, Patch or Touch."""
+    """The name of a method that Session offers, such as Get or BatchPut."""
     request: _builtins.bytes
     """The encoded request of that method."""
     timeout_ms: _builtins.int
     """The call's timeout in milliseconds, or 0 for the node's default."""
+    traceparent: _builtins.str
+    """The call's W3C `traceparent`. If empty, the RPC's header of that name applies."""
+    tracestate: _builtins.str
+    """The W3C `tracestate` that belongs to `traceparent`."""
     def __init__(
         self,
         *,
         method: _builtins.str = ...,
         request: _builtins.bytes = ...,
         timeout_ms: _builtins.int = ...,
+        traceparent: _builtins.str = ...,
+        tracestate: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["method", b"method", "request", b"request", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["method", b"method", "request", b"request", "timeout_ms", b"timeout_ms", "traceparent", b"traceparent", "tracestate", b"tracestate"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5222,6 +5235,9 @@ class PipelineResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     RESULTS_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    """The epoch of the node's ring, in the first message and whenever it has changed. Otherwise 0."""
     @_builtins.property
     def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___PipelinedResult]:
         """Each call has exactly one result in the stream."""
@@ -5230,10 +5246,11 @@ class PipelineResponse(_message.Message):
         self,
         *,
         results: _abc.Iterable[Global___PipelinedResult] | None = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "results", b"results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5250,12 +5267,13 @@ class PipelinedResult(_message.Message):
     STATUS_FIELD_NUMBER: _builtins.int
     DECLINED_FIELD_NUMBER: _builtins.int
     index: _builtins.int
-    """The position of the call in the request, from 0."""
+    """The position of the call among all calls of the RPC, from 0, modulo 2^32."""
     response: _builtins.bytes
     """The encoded response of the method."""
     declined: _builtins.bool
-    """The call had no effect, and the client must repeat it as a unary RPC. The node declines other
-    methods, and gets of values above 32 KiB, which would delay the other results.
+    """The call had no effect, and the client must repeat it as a unary RPC. The node declines gets
+    of values above 32 KiB, which would delay the other results, and methods other than Get, Put,
+    Delete, Patch and Touch.
     """
     @_builtins.property
     def status(self) -> _status_pb2.Status:

@@ -1860,9 +1860,8 @@ class PastStateService:
 
 
 class PipelineServiceStub:
-    """Carries the concurrent small calls of a client library in shared messages. A node offers this
-    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry.
+    """Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+    header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
     """
 
     def __init__(self, channel):
@@ -1876,12 +1875,16 @@ class PipelineServiceStub:
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.PipelineRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.PipelineResponse.FromString,
                 _registered_method=True)
+        self.Multiplex = channel.stream_stream(
+                '/kvstore.v1.PipelineService/Multiplex',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.PipelineRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.PipelineResponse.FromString,
+                _registered_method=True)
 
 
 class PipelineServiceServicer:
-    """Carries the concurrent small calls of a client library in shared messages. A node offers this
-    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry.
+    """Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+    header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
     """
 
     def Pipeline(self, request, context):
@@ -1889,6 +1892,24 @@ class PipelineServiceServicer:
         call is authorized, limited, measured and traced like its unary RPC. The calls are neither
         ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
         started. The request is a single message, so the RPC also works over gRPC-Web.
+        buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Multiplex(self, request_iterator, context):
+        """Like Pipeline, with any number of request messages. The node sends its response headers
+        immediately. After the client half-closes, the node sends the remaining results and ends the
+        stream. An error of this RPC that has an ErrorInfo means that the calls without a result were
+        not started.
+
+        With the request header `kvstore-ordered`, the calls keep their order like the operations of a
+        Session, and none is declined. The response header `kvstore-sequences` means that the cluster
+        accepts sequenced request ids; see PutRequest.
+        buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+        buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+        buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1902,6 +1923,11 @@ def add_PipelineServiceServicer_to_server(servicer, server):
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.PipelineRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.PipelineResponse.SerializeToString,
             ),
+            'Multiplex': grpc.stream_stream_rpc_method_handler(
+                    servicer.Multiplex,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.PipelineRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.PipelineResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'kvstore.v1.PipelineService', rpc_method_handlers)
@@ -1911,9 +1937,8 @@ def add_PipelineServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class PipelineService:
-    """Carries the concurrent small calls of a client library in shared messages. A node offers this
-    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry.
+    """Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+    header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
     """
 
     @staticmethod
@@ -1931,6 +1956,33 @@ class PipelineService:
             request,
             target,
             '/kvstore.v1.PipelineService/Pipeline',
+            kvstore_dot_v1_dot_kv__pb2.PipelineRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.PipelineResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Multiplex(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/kvstore.v1.PipelineService/Multiplex',
             kvstore_dot_v1_dot_kv__pb2.PipelineRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.PipelineResponse.FromString,
             options,

@@ -919,9 +919,8 @@ class PastStateServiceServicer(metaclass=_abc_1.ABCMeta):
 def add_PastStateServiceServicer_to_server(servicer: PastStateServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class PipelineServiceStub:
-    """Carries the concurrent small calls of a client library in shared messages. A node offers this
-    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry.
+    """Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+    header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
     """
 
     @_typing.overload
@@ -933,13 +932,26 @@ class PipelineServiceStub:
     call is authorized, limited, measured and traced like its unary RPC. The calls are neither
     ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
     started. The request is a single message, so the RPC also works over gRPC-Web.
+    buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+    """
+    Multiplex: _grpc.StreamStreamMultiCallable[_kv_pb2.PipelineRequest, _kv_pb2.PipelineResponse]
+    """Like Pipeline, with any number of request messages. The node sends its response headers
+    immediately. After the client half-closes, the node sends the remaining results and ends the
+    stream. An error of this RPC that has an ErrorInfo means that the calls without a result were
+    not started.
+
+    With the request header `kvstore-ordered`, the calls keep their order like the operations of a
+    Session, and none is declined. The response header `kvstore-sequences` means that the cluster
+    accepts sequenced request ids; see PutRequest.
+    buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+    buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+    buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
     """
 
 @_typing.type_check_only
 class PipelineServiceAsyncStub(PipelineServiceStub):
-    """Carries the concurrent small calls of a client library in shared messages. A node offers this
-    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry.
+    """Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+    header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -948,12 +960,25 @@ class PipelineServiceAsyncStub(PipelineServiceStub):
     call is authorized, limited, measured and traced like its unary RPC. The calls are neither
     ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
     started. The request is a single message, so the RPC also works over gRPC-Web.
+    buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+    """
+    Multiplex: _aio.StreamStreamMultiCallable[_kv_pb2.PipelineRequest, _kv_pb2.PipelineResponse]  # type: ignore[assignment]
+    """Like Pipeline, with any number of request messages. The node sends its response headers
+    immediately. After the client half-closes, the node sends the remaining results and ends the
+    stream. An error of this RPC that has an ErrorInfo means that the calls without a result were
+    not started.
+
+    With the request header `kvstore-ordered`, the calls keep their order like the operations of a
+    Session, and none is declined. The response header `kvstore-sequences` means that the cluster
+    accepts sequenced request ids; see PutRequest.
+    buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+    buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+    buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
     """
 
 class PipelineServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Carries the concurrent small calls of a client library in shared messages. A node offers this
-    service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-    carry.
+    """Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+    header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
     """
 
     @_abc_1.abstractmethod
@@ -966,6 +991,26 @@ class PipelineServiceServicer(metaclass=_abc_1.ABCMeta):
         call is authorized, limited, measured and traced like its unary RPC. The calls are neither
         ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
         started. The request is a single message, so the RPC also works over gRPC-Web.
+        buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+        """
+
+    @_abc_1.abstractmethod
+    def Multiplex(
+        self,
+        request_iterator: _MaybeAsyncIterator[_kv_pb2.PipelineRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_kv_pb2.PipelineResponse], _abc.AsyncIterator[_kv_pb2.PipelineResponse]]:
+        """Like Pipeline, with any number of request messages. The node sends its response headers
+        immediately. After the client half-closes, the node sends the remaining results and ends the
+        stream. An error of this RPC that has an ErrorInfo means that the calls without a result were
+        not started.
+
+        With the request header `kvstore-ordered`, the calls keep their order like the operations of a
+        Session, and none is declined. The response header `kvstore-sequences` means that the cluster
+        accepts sequenced request ids; see PutRequest.
+        buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+        buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+        buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
         """
 
 def add_PipelineServiceServicer_to_server(servicer: PipelineServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
