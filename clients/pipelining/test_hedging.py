@@ -1,17 +1,15 @@
 """The rules of "Hedging" in clients/SPECIFICATION.md, against scripted nodes and a real cluster."""
 
 import os
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import grpc
 import pytest
-from kvstore.v1 import kv_pb2, kv_pb2_grpc
 from tests.system.harness import cluster, wait_until
 
-from caller import LANGUAGE, WAIT_SECONDS, Call, caller
+from caller import LANGUAGE, Call, caller
 from linearizability import violation
+from scripted import Attempt, Outcome, Request, ScriptedNode, error, response
 from test_cluster import endpoints, leader
 
 #: gRPC-Web has no health checks, and therefore no hedging.
@@ -19,62 +17,36 @@ pytestmark = pytest.mark.parametrize("variant", [it for it in LANGUAGE.variants 
 CALLS = 20
 
 
-class Node(kv_pb2_grpc.KvServiceServicer):
-    """Responds with its own number as the version. Calls and health checks wait for their events."""
+class Node(ScriptedNode):
+    """Responds with its own number as the version."""
 
-    def __init__(self, number):
+    def __init__(self, number: int) -> None:
+        super().__init__()
         self.number = number
-        self.requests = []
-        self.checks = 0
-        self.cancelled = 0
         self.rejects = False
-        self.serves, self.is_alive = threading.Event(), threading.Event()
         self.resume()
 
-    def freeze(self):
-        self.serves.clear()
-        self.is_alive.clear()
+    @property
+    def requests(self) -> list[Request]:
+        return [attempt.request for attempt in self.attempts]
 
-    def resume(self):
-        self.serves.set()
-        self.is_alive.set()
+    def freeze(self) -> None:
+        self.released.clear()
+        self.responsive.clear()
 
-    def wait(self, request, context):
-        self.requests.append(request)
-        self.serves.wait(WAIT_SECONDS)
-        self.cancelled += not context.is_active()
-        if self.rejects:
-            context.abort(grpc.StatusCode.PERMISSION_DENIED, "scripted")
+    def is_delayed(self, request: Request) -> bool:
+        return not self.released.is_set()
 
-    def Get(self, request, context):
-        self.wait(request, context)
-        return kv_pb2.GetResponse(key=request.key, version=self.number, value="7")
-
-    def Put(self, request, context):
-        self.wait(request, context)
-        return kv_pb2.PutResponse(version=self.number)
-
-    def check(self, _request, _context):
-        self.checks += 1
-        self.is_alive.wait(WAIT_SECONDS)
-        return b"\x08\x01"
+    def outcome(self, attempt: Attempt) -> Outcome:
+        return error(grpc.StatusCode.PERMISSION_DENIED) if self.rejects else response(attempt.request, self.number)
 
 
 @contextmanager
 def scripted(variant):
     """Yields three nodes, and a client whose current endpoint is the first."""
     with ExitStack() as stack:
-        nodes, urls = [Node(number) for number in (1, 2, 3)], []
-        for node in nodes:
-            server = grpc.server(ThreadPoolExecutor(4 * CALLS))
-            kv_pb2_grpc.add_KvServiceServicer_to_server(node, server)
-            methods = {"Check": grpc.unary_unary_rpc_method_handler(node.check)}
-            server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("grpc.health.v1.Health", methods)])
-            urls.append(f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
-            server.start()
-            stack.callback(server.stop, None)
-            stack.callback(node.resume)
-
+        nodes = [Node(number) for number in (1, 2, 3)]
+        urls = [stack.enter_context(node.serving()) for node in nodes]
         client = stack.enter_context(caller(",".join(urls), "on", variant))
         # A slow start or the missing GetRing may have moved the client to another endpoint.
         versions = []
@@ -85,8 +57,8 @@ def scripted(variant):
 
         nodes.sort(key=lambda node: (node.number - versions[-1]) % 3)
         for node in nodes:
-            node.requests.clear()
-            node.checks = 0
+            node.attempts.clear()
+            node.health_checks = 0
         yield nodes, client
 
 
@@ -113,9 +85,9 @@ def test_calls_finish_at_the_node_that_responds(variant):
 
 def test_slow_node_gets_shared_probes_and_its_calls_are_not_repeated(variant):
     with scripted(variant) as ((first, *others), client):
-        first.serves.clear()
+        first.released.clear()
         started = client.start(calls())
-        wait_until("the node is probed repeatedly", lambda: first.checks >= 4, interval=0.02)
+        wait_until("the node is probed repeatedly", lambda: first.health_checks >= 4, interval=0.02)
         first.resume()
 
         assert [call.wait() for call in started] == ["ok"] * CALLS
@@ -126,7 +98,7 @@ def test_first_attempt_continues_beside_its_hedge(variant):
     with scripted(variant) as ((first, *others), client):
         first.freeze()
         for node in others:
-            node.serves.clear()
+            node.released.clear()
         (put,) = client.start([Call("put", "k")])
         wait_until("a hedge arrives", lambda: any(node.requests for node in others), interval=0.02)
         first.resume()

@@ -1,129 +1,104 @@
-"""The rules of "Pipelining" in clients/SPECIFICATION.md, against a scripted node.
-
-The scheduler decides which calls share a message, so a test repeats its burst until the calls that it needs have.
-"""
+"""The rules of "Pipelining" and "Request ids" in clients/SPECIFICATION.md, against a scripted node."""
 
 import itertools
-import threading
+import re
+import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass
+from typing import Any
 
-import grpc
 import pytest
-from google.rpc import error_details_pb2, status_pb2
-from kvstore.v1 import kv_pb2, kv_pb2_grpc
+from grpc import StatusCode
+from tests.system.harness import wait_until
 
-from caller import LANGUAGE, WAIT_SECONDS, Call, caller
+from caller import LANGUAGE, WAIT_SECONDS, Call, Caller, caller
+from scripted import Attempt, EndStream, Outcome, Request, ScriptedNode, Signal, Stream, error, response
 
-BURSTS_MAX = 200
 BURST_CALLS = 40
-NUMBERS = itertools.count()
+#: The age limit of a stream and of a slot, and the pause after a rejected stream.
+LIMIT_SECONDS = 10
+NUMBERS = itertools.count(1)
 #: The scripted node does not speak gRPC-Web.
 pytestmark = pytest.mark.parametrize("variant", [it for it in LANGUAGE.variants if it != "grpc-web"])
 
 
-@dataclass
-class Attempt:
-    request: object
-    #: The number of the shared message, or `None` for a unary RPC.
-    message: int | None
-    timeout_ms: float
-    header: str | None = None
-
-
-class Node(kv_pb2_grpc.KvServiceServicer, kv_pb2_grpc.PipelineServiceServicer):
+class Node(ScriptedNode):
     """The first segment of a key selects the behavior. A response has the key's number as its version."""
 
-    def __init__(self, offers, rejects):
-        self.offers, self.rejects = offers, rejects
-        self.attempts = {}
-        self.rejected = 0
-        self.released = threading.Event()
+    def is_delayed(self, request: Request) -> bool:
+        return request.key.startswith("slow/")
 
-    def record(self, request, *attempt):
-        self.attempts.setdefault(request.key, []).append(Attempt(request, *attempt))
+    def outcome(self, attempt: Attempt) -> Outcome:
+        kind, number = attempt.request.key.split("/")
+        match kind.split("+"):
+            case ["missing"]:
+                return error(StatusCode.NOT_FOUND, "KEY_NOT_FOUND")
+            case ["invalid"]:
+                return error(StatusCode.INVALID_ARGUMENT, "INVALID_JSON")
+            case ["declined"] if attempt.stream:
+                return Signal.DECLINED
+            case ["broken", *_] if len(self.attempts_of(attempt.request)) == 1:
+                return EndStream(error(StatusCode.UNAVAILABLE))
+            case ["drained", *_] if attempt.stream:
+                return EndStream(error(StatusCode.UNAVAILABLE, "NOT_SERVING"))
+            case [_, "denied"]:
+                return error(StatusCode.PERMISSION_DENIED, "NOT_ALLOWED")
+        return response(attempt.request, int(number))
 
-    def shared(self, call):
-        """Returns the message of a call's first attempt."""
-        return self.attempts[call.key][0].message if call.key in self.attempts else None
+    def attempts_of(self, call: Call | Request) -> list[Attempt]:
+        return [attempt for attempt in self.attempts if attempt.request.key == call.key]
 
-    def has_shared(self):
-        return any(attempt.message is not None for attempts in list(self.attempts.values()) for attempt in attempts)
+    def stream_of(self, call: Call) -> Stream | None:
+        return self.attempts_of(call)[0].stream
 
-    def unary(self, request, context):
-        self.record(request, None, 1000 * context.time_remaining(), dict(context.invocation_metadata()).get("x-caller"))
-        if self.offers:
-            context.send_initial_metadata([("kvstore-pipeline", "1")])
-        if request.key.startswith("slow/"):
-            self.released.wait(WAIT_SECONDS)
-        return response(request)
-
-    Get = Put = unary
-
-    def Pipeline(self, message, context):
-        if self.rejects:
-            self.rejected += 1
-            context.abort(grpc.StatusCode.PERMISSION_DENIED, "a proxy forbids this method")
-        assert len(message.calls) <= 256 and message.ByteSize() <= 128 << 10
-
-        number = next(NUMBERS)
-        results = {"slow": [], "broken": []}
-        for index, call in enumerate(message.calls):
-            request = getattr(kv_pb2, f"{call.method}Request").FromString(call.request)
-            self.record(request, number, call.timeout_ms)
-            results.get(request.key.split("/")[0], results.setdefault("now", [])).append(result(index, request))
-
-        yield kv_pb2.PipelineResponse(results=reversed(results["now"]))
-        if results["broken"]:
-            context.abort(grpc.StatusCode.UNAVAILABLE, "the connection broke")
-        if results["slow"]:
-            self.released.wait(WAIT_SECONDS)
-            yield kv_pb2.PipelineResponse(results=results["slow"])
-
-
-def response(request):
-    version = int(request.key.split("/")[1])
-    if isinstance(request, kv_pb2.PutRequest):
-        return kv_pb2.PutResponse(version=version)
-    return kv_pb2.GetResponse(key=request.key, version=version, value="7")
-
-
-def result(index, request):
-    kind = request.key.split("/")[0]
-    if kind == "declined":
-        return kv_pb2.PipelinedResult(index=index, declined=True)
-    if kind not in ("missing", "invalid"):
-        return kv_pb2.PipelinedResult(index=index, response=response(request).SerializeToString())
-
-    code, reason = (5, "KEY_NOT_FOUND") if kind == "missing" else (3, "INVALID_JSON")
-    status = status_pb2.Status(code=code, message=kind)
-    status.details.add().Pack(error_details_pb2.ErrorInfo(domain="kvstore", reason=reason))
-    return kv_pb2.PipelinedResult(index=index, status=status)
+    def slot_of(self, call: Call) -> tuple[str, int] | None:
+        """Returns the slot and the number of a sequenced request id."""
+        request_id = self.attempts_of(call)[0].request.request_id
+        assert request_id
+        if not request_id.startswith("kvseq."):
+            return None
+        slot, number = re.fullmatch(r"kvseq\.([0-9a-f]{32})\.([1-9][0-9]*)", request_id).groups()
+        return slot, int(number)
 
 
 @contextmanager
-def scripted(variant, mode="on", offers=True, rejects=False):
-    node = Node(offers, rejects)
-    server = grpc.server(ThreadPoolExecutor(512))
-    kv_pb2_grpc.add_KvServiceServicer_to_server(node, server)
-    kv_pb2_grpc.add_PipelineServiceServicer_to_server(node, server)
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    try:
-        with caller(f"http://127.0.0.1:{port}", mode, variant) as client:
-            assert client.run([call("get")]) == ["ok"]
-            yield node, client
-    finally:
-        node.released.set()
-        server.stop(None)
+def connected(node: Node, variant: str, mode: str = "on") -> Iterator[Caller]:
+    with node.serving() as url, caller(url, mode, variant) as client:
+        yield client
 
 
-def call(method, kind="plain", **options):
-    return Call(method, f"{kind}/{next(NUMBERS) + 1}", **options)
+@contextmanager
+def streaming(variant: str, offers_sequences: bool = False) -> Iterator[tuple[Node, Caller]]:
+    """Yields a client that has received the response headers of its first stream."""
+    node = Node()
+    node.offers_sequences = offers_sequences
+    with connected(node, variant) as client:
+        next_stream(node, client)
+        yield node, client
 
 
-def burst(client, *special, count=BURST_CALLS, value="0"):
+def call(method: str, kind: str = "plain", **options: Any) -> Call:
+    return Call(method, f"{kind}/{next(NUMBERS)}", **options)
+
+
+def lone(client: Caller, method: str = "put") -> Call:
+    (plain,) = client.start([call(method)])
+    assert plain.wait() == "ok"
+    return plain
+
+
+def next_stream(node: Node, client: Caller, previous: Stream | None = None) -> Stream:
+    """Makes lone calls until one uses a stream other than `previous`."""
+
+    def attempt() -> Stream | None:
+        stream = node.stream_of(lone(client, "get"))
+        return stream if stream is not previous else None
+
+    return wait_until("a call uses a new stream", attempt, 2 * LIMIT_SECONDS, interval=0.05)
+
+
+def burst(client: Caller, *special: Call, count: int = BURST_CALLS, value: str = "0") -> list[Call]:
     """Starts `special` amid plain calls, and checks that each plain call gets its own result."""
     plain = [call(("get", "put")[number % 2], value=value) for number in range(count)]
     client.start([*plain[: count * 3 // 4], *special, *plain[count * 3 // 4 :]])
@@ -132,107 +107,238 @@ def burst(client, *special, count=BURST_CALLS, value="0"):
     return plain
 
 
-def bursts():
-    yield from range(BURSTS_MAX)
-    pytest.fail("the calls never shared a message")
+def abandoned(node: Node, client: Caller, **options: int) -> Call:
+    """Returns a slow put that reached the node, and that has then timed out or was cancelled."""
+
+    def attempt() -> Call | None:
+        put = call("put", "slow", **options)
+        burst(client, put)
+        put.wait()
+        return put if node.attempts_of(put) else None
+
+    put = wait_until("a put is sent before it is abandoned", attempt, interval=0)
+    assert put.outcome == "unknown"
+    return put
 
 
-def test_slow_calls_delay_no_other_call_and_keep_their_own_deadlines(variant):
-    with scripted(variant) as (node, client):
-        for _ in bursts():
-            node.released.clear()
-            patient, hasty = call("put", "slow"), call("put", "slow", timeout_ms=500)
-            plain = burst(client, patient, hasty)
-            assert hasty.wait() == "unknown" or hasty.key not in node.attempts
-            assert not patient.done.is_set()
+def test_lone_and_concurrent_calls_use_the_stream_within_its_limits(variant: str) -> None:
+    with streaming(variant) as (node, client):
+        calls = [lone(client, "get"), lone(client, "put"), *burst(client, count=300)]
+        below, above = call("put", value="1" * 16_000), call("put", value="1" * 16_500)
+        calls += [below, *burst(client, below, above, count=200, value="1" * 3_000)]
 
-            node.released.set()
-            assert patient.wait() == "ok"
-            message = node.shared(patient)
-            if message is not None and message == node.shared(hasty) and message in map(node.shared, plain):
-                break
+        assert (below.wait(), above.wait()) == ("ok", "ok")
+        assert node.stream_of(above) is None and all(map(node.stream_of, calls))
 
-        assert node.attempts[hasty.key][0].timeout_ms <= 500 < 10_000 < node.attempts[patient.key][0].timeout_ms
+        def messages() -> list[Any]:
+            return [message for stream in node.streams for message in stream.messages]
+
+        # The scheduler decides which calls share a message.
+        wait_until("calls share a message", lambda: burst(client) and any(len(it.calls) > 1 for it in messages()))
+        for message in messages():
+            assert 1 <= len(message.calls) <= 128 and sum(len(it.request) for it in message.calls) <= 64 << 10
 
 
-def test_cancellation_ends_only_its_own_call(variant):
+def test_first_burst_of_a_new_client_waits_for_the_stream(variant: str) -> None:
+    # On a busy machine, a new process may need more than the second that calls wait for the response headers.
+    for _ in range(5):
+        node = Node()
+        with connected(node, variant) as client:
+            if all(map(node.stream_of, burst(client))):
+                return
+    pytest.fail("the first burst always had unary calls")
+
+
+def test_slow_calls_delay_no_other_call_and_keep_their_own_deadlines(variant: str) -> None:
+    with streaming(variant) as (node, client):
+        patient = call("put", "slow")
+        burst(client, patient)
+        hasty = abandoned(node, client, timeout_ms=300)
+        assert not patient.done.is_set()
+
+        node.resume()
+        assert patient.wait() == "ok"
+        (first,), (second, *_) = node.attempts_of(patient), node.attempts_of(hasty)
+        assert first.stream and second.stream
+        assert 0 < second.timeout_ms <= 300 and first.timeout_ms > 10_000
+        # The late result of the hasty call must not reach another call.
+        burst(client)
+
+
+def test_cancellation_ends_only_its_own_call(variant: str) -> None:
     if variant == "threads":
         pytest.skip("a blocking call cannot be cancelled")
 
-    with scripted(variant) as (node, client):
-        for _ in bursts():
-            node.released.clear()
-            patient, cancelled = call("put", "slow"), call("put", "slow", cancel_ms=200)
-            burst(client, patient, cancelled)
-            assert cancelled.wait() == "unknown" or cancelled.key not in node.attempts
+    with streaming(variant) as (node, client):
+        patient = call("put", "slow")
+        burst(client, patient)
+        abandoned(node, client, cancel_ms=200)
 
-            node.released.set()
-            assert patient.wait() == "ok" and len(node.attempts[patient.key]) == 1
-            if node.shared(patient) is not None and node.shared(patient) == node.shared(cancelled):
-                break
+        node.resume()
+        assert patient.wait() == "ok" and len(node.attempts_of(patient)) == 1
 
 
-@pytest.mark.parametrize(
-    ("method", "kind", "outcome", "attempts"),
-    [("get", "missing", "missing", 1), ("put", "invalid", "failed", 1), ("get", "declined", "ok", 2)],
-)
-def test_each_call_has_its_own_outcome(variant, method, kind, outcome, attempts):
-    with scripted(variant) as (node, client):
-        for _ in bursts():
-            special = call(method, kind)
-            burst(client, special)
-            special.wait()
-            if node.shared(special) is not None:
-                break
+def test_each_call_has_its_own_outcome_and_a_declined_call_is_repeated_as_unary(variant: str) -> None:
+    with streaming(variant) as (node, client):
+        special = [call("get", "missing"), call("put", "invalid"), call("get", "declined")]
+        burst(client, *special)
 
-        assert special.outcome == outcome
-        assert [it.message is None for it in node.attempts[special.key]] == [False, True][:attempts]
+        assert [it.wait() for it in special] == ["missing", "failed", "ok"]
+        on_stream = [[bool(attempt.stream) for attempt in node.attempts_of(it)] for it in special]
+        assert on_stream == [[True], [True], [True, False]]
 
 
-def test_write_without_a_result_is_retried_with_its_request_id(variant):
-    with scripted(variant) as (node, client):
-        for _ in bursts():
-            broken = call("put", "broken")
-            plain = burst(client, broken)
-            assert broken.wait() == "ok"
-            if node.shared(broken) is not None:
-                break
+def test_write_on_a_broken_stream_is_retried_with_its_request_id(variant: str) -> None:
+    with streaming(variant, offers_sequences=True) as (node, client):
+        broken = call("put", "broken")
+        burst(client, broken)
+        assert broken.wait() == "ok"
+        first, second = node.attempts_of(broken)
+        assert first.request.request_id and second.request == first.request
 
-        first, *later = (attempt.request for attempt in node.attempts[broken.key])
-        assert first.request_id and later and all(it == first for it in later)
-        assert all(len(node.attempts[it.key]) == 1 for it in plain)
-
-
-def test_lone_and_large_calls_are_unary_and_large_bursts_are_divided(variant):
-    with scripted(variant) as (node, client):
-        for _ in bursts():
-            large = call("put", value="1" * 5_000)
-            burst(client, large, count=300, value="1" * 3_000)
-            assert large.wait() == "ok" and node.shared(large) is None
-            if node.has_shared():
-                break
-
-        lone = call("put")
-        assert client.run([lone]) == ["ok"] and node.shared(lone) is None
+        # The first attempt may have been applied, so the rejection of the retry does not settle the outcome.
+        next_stream(node, client, first.stream)
+        assert client.run([call("put", "broken+denied")]) == ["unknown"]
 
 
-def test_rejected_rpc_falls_back_to_unary_calls(variant):
-    with scripted(variant, rejects=True) as (node, client):
-        for _ in bursts():
+def test_calls_that_an_ending_stream_did_not_start_are_repeated_as_unary(variant: str) -> None:
+    with streaming(variant) as (node, client):
+
+        def drain(kind: str) -> Call:
+            (put,) = client.start([call("put", kind)])
+            put.wait()
+            first, second = node.attempts_of(put)
+            assert first.stream and not second.stream and second.request == first.request
+            assert node.stream_of(lone(client)), "a stream that had results must cause no pause"
+            return put
+
+        assert drain("drained").outcome == "ok"
+        assert drain("drained+denied").outcome == "failed"
+
+
+@pytest.mark.parametrize("code", [StatusCode.UNIMPLEMENTED, StatusCode.PERMISSION_DENIED], ids=["old-node", "proxy"])
+def test_rejected_stream_falls_back_to_unary_calls(variant: str, code: StatusCode) -> None:
+    node = Node()
+    node.rejection = error(code)
+    with connected(node, variant) as client:
+        for _ in range(3):
             burst(client)
-            if node.rejected:
-                break
 
-        rejected = node.rejected
+        opened = [stream.opened for stream in node.streams]
+        assert opened and all(later - earlier > LIMIT_SECONDS - 1 for earlier, later in itertools.pairwise(opened))
+        assert len(node.attempts) == 3 * BURST_CALLS
+
+
+def test_calls_are_unary_while_a_proxy_withholds_the_response_headers(variant: str) -> None:
+    node = Node()
+    node.responsive.clear()
+    with connected(node, variant) as client:
         burst(client)
-        assert node.rejected == rejected
+        # Only the first calls wait, so later calls have time for their RPC within a second.
+        wait_until("a call does not wait", lambda: client.run([call("get", timeout_ms=800)]) == ["ok"], LIMIT_SECONDS)
+        assert node.streams and not any(attempt.stream for attempt in node.attempts)
+
+        node.resume()
+        next_stream(node, client)
 
 
-@pytest.mark.parametrize(("mode", "offers"), [("on", False), ("off", True), ("header", True)])
-def test_older_nodes_the_option_and_own_headers_prevent_sharing(variant, mode, offers):
-    with scripted(variant, mode, offers) as (node, client):
-        for _ in range(10):
+def test_idle_stream_ends_and_the_next_carries_calls_before_its_headers(variant: str) -> None:
+    with streaming(variant) as (node, client):
+        idle = node.stream_of(lone(client))
+        assert idle.half_closed.wait(LIMIT_SECONDS / 2)
+
+        node.responsive.clear()
+        (put,) = client.start([call("put")])
+        wait_until("the put arrives", lambda: node.attempts_of(put), interval=0.02)
+        assert node.stream_of(put) not in (None, idle)
+        node.resume()
+        assert put.wait() == "ok"
+
+
+def test_stream_is_cancelled_once_no_call_waits_for_it(variant: str) -> None:
+    with streaming(variant) as (node, client):
+        # The node keeps the stream open, because it owes a result.
+        assert node.stream_of(abandoned(node, client, timeout_ms=300)).ended.wait(2 * LIMIT_SECONDS)
+
+
+def test_option_makes_every_call_unary(variant: str) -> None:
+    node = Node()
+    with connected(node, variant, "off") as client:
+        for _ in range(3):
             burst(client)
+        assert node.streams == []
 
-        assert not node.has_shared()
-        assert {attempts[0].header for attempts in node.attempts.values()} == {"1" if mode == "header" else None}
+
+def test_header_of_the_application_reaches_the_node_with_every_call(variant: str) -> None:
+    node = Node()
+    with connected(node, variant, "header") as client:
+        for _ in range(3):
+            burst(client)
+        assert {attempt.headers.get("x-caller") for attempt in node.attempts} == {"1"}
+
+
+def test_ids_are_sequenced_only_if_the_latest_stream_offers_it(variant: str) -> None:
+    with streaming(variant) as (node, client):
+        assert not any(node.slot_of(it) for it in burst(client) if it.method == "put")
+
+        for offers in (True, False):
+            node.offers_sequences = offers
+            assert client.run([call("get", "broken")]) == ["ok"]
+            next_stream(node, client)
+            assert bool(node.slot_of(lone(client))) == offers
+
+
+def test_slot_has_one_call_at_a_time_and_is_reused_only_after_a_success(variant: str) -> None:
+    with streaming(variant, offers_sequences=True) as (node, client):
+        (slot, first), second = node.slot_of(lone(client)), node.slot_of(lone(client))
+        assert first == 1 and second == (slot, 2)
+
+        (invalid,) = client.start([call("put", "invalid")])
+        assert invalid.wait() == "failed" and node.slot_of(invalid) == (slot, 3)
+        new_slot, number = node.slot_of(lone(client))
+        assert new_slot != slot and number == 1
+
+        unknown = abandoned(node, client, timeout_ms=300)
+        slow = client.start([call("put", "slow") for _ in range(BURST_CALLS)])
+        wait_until("the slow puts arrive", lambda: all(map(node.attempts_of, slow)), interval=0.02)
+        slots = {node.slot_of(it)[0] for it in slow}
+        assert len(slots) == len(slow)
+
+        node.resume()
+        assert {it.wait() for it in slow} == {"ok"}
+        later = [node.slot_of(it) for it in burst(client) if it.method == "put"]
+        assert slots & {name for name, _ in later}
+        assert not {slot, node.slot_of(unknown)[0]} & (slots | {name for name, _ in later})
+
+
+def old_stream_is_replaced_but_finishes_its_calls(variant: str) -> None:
+    with streaming(variant, offers_sequences=True) as (node, client):
+        slot, _ = node.slot_of(lone(client))
+        taken = time.monotonic()
+        (slow,) = client.start([call("get", "slow")])
+        wait_until("the slow get arrives", lambda: node.attempts_of(slow), interval=0.02)
+
+        old = node.stream_of(slow)
+        next_stream(node, client, old)
+        assert old.half_closed.wait(WAIT_SECONDS)
+        node.resume()
+        assert slow.wait() == "ok" and len(node.attempts_of(slow)) == 1
+
+        wait_until("the slot is too old", lambda: time.monotonic() > taken + LIMIT_SECONDS + 0.5)
+        assert node.slot_of(lone(client))[0] != slot
+
+
+def pause_after_a_rejection_ends(variant: str) -> None:
+    node = Node()
+    node.rejection = error(StatusCode.UNIMPLEMENTED)
+    with connected(node, variant) as client:
+        wait_until("a stream is rejected", lambda: lone(client) and node.streams)
+        node.rejection = None
+        assert next_stream(node, client).opened > node.streams[0].opened + LIMIT_SECONDS - 1
+
+
+def test_streams_slots_and_pauses_expire(variant: str) -> None:
+    # Each scenario takes ten seconds, so they run together.
+    scenarios = (old_stream_is_replaced_but_finishes_its_calls, pause_after_a_rejection_ends)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda scenario: scenario(variant), scenarios))
