@@ -260,6 +260,11 @@ type PutRequest struct {
 	// minutes returns the original result without writing again. If absent, every call writes. Use a
 	// unique id for each write: a shard rejects a different write that reuses an id with
 	// INVALID_REQUEST_ID.
+	//
+	// The form `kvseq.SLOT.NUMBER`, with 32 lowercase hex digits and a decimal number from 1, is a
+	// sequenced id, which is cheaper and needs cluster version 8. Use a slot's next number only after
+	// the write with its current number has succeeded, because a shard keeps only a slot's latest
+	// result, and rejects earlier numbers with INVALID_REQUEST_ID.
 	RequestId *string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
 	// Keeps the key's current TTL or lease. A missing key returns NOT_FOUND with reason
 	// KEY_NOT_FOUND; below cluster version 8, it is created without a TTL unless `if_exists` is set.
@@ -10024,7 +10029,7 @@ func (x *TenantUsage) GetFull() bool {
 	return false
 }
 
-// Calls that share a message of at most 128 KiB.
+// Calls that share a message.
 type PipelineRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// From 1 to 256 calls.
@@ -10073,12 +10078,16 @@ func (x *PipelineRequest) GetCalls() []*PipelinedCall {
 // One unary call of KvService.
 type PipelinedCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of the method: Get, Put, Delete, Patch or Touch.
+	// The name of a method that Session offers, such as Get or BatchPut.
 	Method string `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"`
 	// The encoded request of that method.
 	Request []byte `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`
 	// The call's timeout in milliseconds, or 0 for the node's default.
-	TimeoutMs     uint32 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	TimeoutMs uint32 `protobuf:"varint,3,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// The call's W3C `traceparent`. If empty, the RPC's header of that name applies.
+	Traceparent string `protobuf:"bytes,4,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	// The W3C `tracestate` that belongs to `traceparent`.
+	Tracestate    string `protobuf:"bytes,5,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10134,11 +10143,27 @@ func (x *PipelinedCall) GetTimeoutMs() uint32 {
 	return 0
 }
 
+func (x *PipelinedCall) GetTraceparent() string {
+	if x != nil {
+		return x.Traceparent
+	}
+	return ""
+}
+
+func (x *PipelinedCall) GetTracestate() string {
+	if x != nil {
+		return x.Tracestate
+	}
+	return ""
+}
+
 // The results of the calls that have completed since the previous message.
 type PipelineResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Each call has exactly one result in the stream.
-	Results       []*PipelinedResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	Results []*PipelinedResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	// The epoch of the node's ring, in the first message and whenever it has changed. Otherwise 0.
+	Epoch         uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10180,10 +10205,17 @@ func (x *PipelineResponse) GetResults() []*PipelinedResult {
 	return nil
 }
 
+func (x *PipelineResponse) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // The result of one pipelined call.
 type PipelinedResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The position of the call in the request, from 0.
+	// The position of the call among all calls of the RPC, from 0, modulo 2^32.
 	Index uint32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// Exactly one field is set.
 	//
@@ -10283,8 +10315,9 @@ type PipelinedResult_Status struct {
 }
 
 type PipelinedResult_Declined struct {
-	// The call had no effect, and the client must repeat it as a unary RPC. The node declines other
-	// methods, and gets of values above 32 KiB, which would delay the other results.
+	// The call had no effect, and the client must repeat it as a unary RPC. The node declines gets
+	// of values above 32 KiB, which would delay the other results, and methods other than Get, Put,
+	// Delete, Patch and Touch.
 	Declined bool `protobuf:"varint,4,opt,name=declined,proto3,oneof"`
 }
 
@@ -11122,14 +11155,19 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\rhistory_bytes\x18\x06 \x01(\x04R\fhistoryBytes\x12\x12\n" +
 	"\x04full\x18\a \x01(\bR\x04full\"B\n" +
 	"\x0fPipelineRequest\x12/\n" +
-	"\x05calls\x18\x01 \x03(\v2\x19.kvstore.v1.PipelinedCallR\x05calls\"`\n" +
+	"\x05calls\x18\x01 \x03(\v2\x19.kvstore.v1.PipelinedCallR\x05calls\"\xa2\x01\n" +
 	"\rPipelinedCall\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x18\n" +
 	"\arequest\x18\x02 \x01(\fR\arequest\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\"I\n" +
+	"timeout_ms\x18\x03 \x01(\rR\ttimeoutMs\x12 \n" +
+	"\vtraceparent\x18\x04 \x01(\tR\vtraceparent\x12\x1e\n" +
+	"\n" +
+	"tracestate\x18\x05 \x01(\tR\n" +
+	"tracestate\"_\n" +
 	"\x10PipelineResponse\x125\n" +
-	"\aresults\x18\x01 \x03(\v2\x1b.kvstore.v1.PipelinedResultR\aresults\"\x9c\x01\n" +
+	"\aresults\x18\x01 \x03(\v2\x1b.kvstore.v1.PipelinedResultR\aresults\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\x9c\x01\n" +
 	"\x0fPipelinedResult\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x1c\n" +
 	"\bresponse\x18\x02 \x01(\fH\x00R\bresponse\x12,\n" +
@@ -11200,9 +11238,10 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purge2\xe4\x01\n" +
 	"\x10PastStateService\x12[\n" +
 	"\x06ReadAt\x12\x19.kvstore.v1.ReadAtRequest\x1a\x1a.kvstore.v1.ReadAtResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/api/v1/history/at\x12s\n" +
-	"\rCountVersions\x12 .kvstore.v1.CountVersionsRequest\x1a!.kvstore.v1.CountVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/api/v1/history/count2Z\n" +
+	"\rCountVersions\x12 .kvstore.v1.CountVersionsRequest\x1a!.kvstore.v1.CountVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/api/v1/history/count2\xa6\x01\n" +
 	"\x0fPipelineService\x12G\n" +
-	"\bPipeline\x12\x1b.kvstore.v1.PipelineRequest\x1a\x1c.kvstore.v1.PipelineResponse0\x012\x91\x01\n" +
+	"\bPipeline\x12\x1b.kvstore.v1.PipelineRequest\x1a\x1c.kvstore.v1.PipelineResponse0\x01\x12J\n" +
+	"\tMultiplex\x12\x1b.kvstore.v1.PipelineRequest\x1a\x1c.kvstore.v1.PipelineResponse(\x010\x012\x91\x01\n" +
 	"\x12AggregationService\x12{\n" +
 	"\tAggregate\x12\x1c.kvstore.v1.AggregateRequest\x1a\x1d.kvstore.v1.AggregateResponse\"1\x82\xd3\xe4\x93\x02+Z\x16:\x01*\"\x11/api/v1/aggregate\x12\x11/api/v1/aggregate2\x83\x05\n" +
 	"\fUsageService\x12\\\n" +
@@ -11502,59 +11541,61 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	89,  // 140: kvstore.v1.PastStateService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
 	91,  // 141: kvstore.v1.PastStateService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
 	120, // 142: kvstore.v1.PipelineService.Pipeline:input_type -> kvstore.v1.PipelineRequest
-	100, // 143: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
-	104, // 144: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
-	107, // 145: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
-	110, // 146: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
-	113, // 147: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
-	115, // 148: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
-	117, // 149: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
-	4,   // 150: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	6,   // 151: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	8,   // 152: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	10,  // 153: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
-	12,  // 154: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
-	14,  // 155: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	16,  // 156: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	27,  // 157: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	32,  // 158: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	35,  // 159: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	37,  // 160: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	39,  // 161: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
-	41,  // 162: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	44,  // 163: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	46,  // 164: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
-	48,  // 165: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
-	50,  // 166: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
-	52,  // 167: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
-	54,  // 168: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
-	57,  // 169: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	59,  // 170: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	62,  // 171: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	68,  // 172: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
-	71,  // 173: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
-	74,  // 174: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
-	76,  // 175: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
-	79,  // 176: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
-	81,  // 177: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
-	83,  // 178: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
-	86,  // 179: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
-	88,  // 180: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
-	95,  // 181: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
-	97,  // 182: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
-	99,  // 183: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
-	90,  // 184: kvstore.v1.PastStateService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
-	92,  // 185: kvstore.v1.PastStateService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
-	122, // 186: kvstore.v1.PipelineService.Pipeline:output_type -> kvstore.v1.PipelineResponse
-	101, // 187: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
-	105, // 188: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
-	108, // 189: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
-	111, // 190: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
-	114, // 191: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
-	116, // 192: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
-	118, // 193: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
-	150, // [150:194] is the sub-list for method output_type
-	106, // [106:150] is the sub-list for method input_type
+	120, // 143: kvstore.v1.PipelineService.Multiplex:input_type -> kvstore.v1.PipelineRequest
+	100, // 144: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
+	104, // 145: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
+	107, // 146: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
+	110, // 147: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
+	113, // 148: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
+	115, // 149: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
+	117, // 150: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
+	4,   // 151: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	6,   // 152: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	8,   // 153: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	10,  // 154: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	12,  // 155: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	14,  // 156: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	16,  // 157: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	27,  // 158: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	32,  // 159: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	35,  // 160: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	37,  // 161: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	39,  // 162: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	41,  // 163: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	44,  // 164: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	46,  // 165: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	48,  // 166: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	50,  // 167: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	52,  // 168: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	54,  // 169: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	57,  // 170: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	59,  // 171: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	62,  // 172: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	68,  // 173: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
+	71,  // 174: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
+	74,  // 175: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
+	76,  // 176: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
+	79,  // 177: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
+	81,  // 178: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
+	83,  // 179: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
+	86,  // 180: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
+	88,  // 181: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
+	95,  // 182: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
+	97,  // 183: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
+	99,  // 184: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	90,  // 185: kvstore.v1.PastStateService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
+	92,  // 186: kvstore.v1.PastStateService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
+	122, // 187: kvstore.v1.PipelineService.Pipeline:output_type -> kvstore.v1.PipelineResponse
+	122, // 188: kvstore.v1.PipelineService.Multiplex:output_type -> kvstore.v1.PipelineResponse
+	101, // 189: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
+	105, // 190: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
+	108, // 191: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
+	111, // 192: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
+	114, // 193: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
+	116, // 194: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
+	118, // 195: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
+	151, // [151:196] is the sub-list for method output_type
+	106, // [106:151] is the sub-list for method input_type
 	106, // [106:106] is the sub-list for extension type_name
 	106, // [106:106] is the sub-list for extension extendee
 	0,   // [0:106] is the sub-list for field type_name

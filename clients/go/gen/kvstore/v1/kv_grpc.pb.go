@@ -1926,22 +1926,35 @@ var PastStateService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	PipelineService_Pipeline_FullMethodName = "/kvstore.v1.PipelineService/Pipeline"
+	PipelineService_Pipeline_FullMethodName  = "/kvstore.v1.PipelineService/Pipeline"
+	PipelineService_Multiplex_FullMethodName = "/kvstore.v1.PipelineService/Multiplex"
 )
 
 // PipelineServiceClient is the client API for PipelineService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Carries the concurrent small calls of a client library in shared messages. A node offers this
-// service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-// carry.
+// Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+// header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
 type PipelineServiceClient interface {
 	// Runs independent calls concurrently, and streams their results in the order of completion. Each
 	// call is authorized, limited, measured and traced like its unary RPC. The calls are neither
 	// ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
 	// started. The request is a single message, so the RPC also works over gRPC-Web.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
 	Pipeline(ctx context.Context, in *PipelineRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PipelineResponse], error)
+	// Like Pipeline, with any number of request messages. The node sends its response headers
+	// immediately. After the client half-closes, the node sends the remaining results and ends the
+	// stream. An error of this RPC that has an ErrorInfo means that the calls without a result were
+	// not started.
+	//
+	// With the request header `kvstore-ordered`, the calls keep their order like the operations of a
+	// Session, and none is declined. The response header `kvstore-sequences` means that the cluster
+	// accepts sequenced request ids; see PutRequest.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+	// buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+	// buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
+	Multiplex(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PipelineRequest, PipelineResponse], error)
 }
 
 type pipelineServiceClient struct {
@@ -1971,19 +1984,44 @@ func (c *pipelineServiceClient) Pipeline(ctx context.Context, in *PipelineReques
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type PipelineService_PipelineClient = grpc.ServerStreamingClient[PipelineResponse]
 
+func (c *pipelineServiceClient) Multiplex(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PipelineRequest, PipelineResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &PipelineService_ServiceDesc.Streams[1], PipelineService_Multiplex_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[PipelineRequest, PipelineResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PipelineService_MultiplexClient = grpc.BidiStreamingClient[PipelineRequest, PipelineResponse]
+
 // PipelineServiceServer is the server API for PipelineService service.
 // All implementations must embed UnimplementedPipelineServiceServer
 // for forward compatibility.
 //
-// Carries the concurrent small calls of a client library in shared messages. A node offers this
-// service by sending the header `kvstore-pipeline` with the responses of the methods that it can
-// carry.
+// Carries the calls of a client library in shared messages. A node offers `Pipeline` by sending the
+// header `kvstore-pipeline` with the responses of Get, Put, Delete, Patch and Touch.
 type PipelineServiceServer interface {
 	// Runs independent calls concurrently, and streams their results in the order of completion. Each
 	// call is authorized, limited, measured and traced like its unary RPC. The calls are neither
 	// ordered nor atomic together. An error of this RPC that has an ErrorInfo means that no call was
 	// started. The request is a single message, so the RPC also works over gRPC-Web.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
 	Pipeline(*PipelineRequest, grpc.ServerStreamingServer[PipelineResponse]) error
+	// Like Pipeline, with any number of request messages. The node sends its response headers
+	// immediately. After the client half-closes, the node sends the remaining results and ends the
+	// stream. An error of this RPC that has an ErrorInfo means that the calls without a result were
+	// not started.
+	//
+	// With the request header `kvstore-ordered`, the calls keep their order like the operations of a
+	// Session, and none is declined. The response header `kvstore-sequences` means that the cluster
+	// accepts sequenced request ids; see PutRequest.
+	// buf:lint:ignore RPC_REQUEST_RESPONSE_UNIQUE
+	// buf:lint:ignore RPC_REQUEST_STANDARD_NAME
+	// buf:lint:ignore RPC_RESPONSE_STANDARD_NAME
+	Multiplex(grpc.BidiStreamingServer[PipelineRequest, PipelineResponse]) error
 	mustEmbedUnimplementedPipelineServiceServer()
 }
 
@@ -1996,6 +2034,9 @@ type UnimplementedPipelineServiceServer struct{}
 
 func (UnimplementedPipelineServiceServer) Pipeline(*PipelineRequest, grpc.ServerStreamingServer[PipelineResponse]) error {
 	return status.Error(codes.Unimplemented, "method Pipeline not implemented")
+}
+func (UnimplementedPipelineServiceServer) Multiplex(grpc.BidiStreamingServer[PipelineRequest, PipelineResponse]) error {
+	return status.Error(codes.Unimplemented, "method Multiplex not implemented")
 }
 func (UnimplementedPipelineServiceServer) mustEmbedUnimplementedPipelineServiceServer() {}
 func (UnimplementedPipelineServiceServer) testEmbeddedByValue()                         {}
@@ -2029,6 +2070,13 @@ func _PipelineService_Pipeline_Handler(srv interface{}, stream grpc.ServerStream
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type PipelineService_PipelineServer = grpc.ServerStreamingServer[PipelineResponse]
 
+func _PipelineService_Multiplex_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(PipelineServiceServer).Multiplex(&grpc.GenericServerStream[PipelineRequest, PipelineResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PipelineService_MultiplexServer = grpc.BidiStreamingServer[PipelineRequest, PipelineResponse]
+
 // PipelineService_ServiceDesc is the grpc.ServiceDesc for PipelineService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2041,6 +2089,12 @@ var PipelineService_ServiceDesc = grpc.ServiceDesc{
 			StreamName:    "Pipeline",
 			Handler:       _PipelineService_Pipeline_Handler,
 			ServerStreams: true,
+		},
+		{
+			StreamName:    "Multiplex",
+			Handler:       _PipelineService_Multiplex_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
 		},
 	},
 	Metadata: "kvstore/v1/kv.proto",
