@@ -1,9 +1,14 @@
 package io.github.kvstore.client;
 
+import com.google.protobuf.ByteString;
+import com.google.protobuf.InvalidProtocolBufferException;
+import com.google.protobuf.MessageLite;
 import io.github.kvstore.v1.CreateIndexRequest;
 import io.github.kvstore.v1.DeleteRangeRequest;
+import io.github.kvstore.v1.DeleteRequest;
 import io.github.kvstore.v1.DropIndexRequest;
 import io.github.kvstore.v1.GrantLeaseRequest;
+import io.github.kvstore.v1.PutRequest;
 import io.github.kvstore.v1.RevokeLeaseRequest;
 import io.github.kvstore.v1.RollbackRequest;
 import io.grpc.MethodDescriptor;
@@ -25,6 +30,33 @@ record Call<Q, R, T>(
       MethodDescriptor<Q, R> method, Q request, Function<R, T> decoder, String absentReason) {
     return new Call<>(
         method, request, response -> Optional.ofNullable(response).map(decoder), absentReason);
+  }
+
+  /** Returns whether this is a put or a delete that gets its id from {@link RequestIds}. */
+  boolean needsRequestId() {
+    return (request instanceof PutRequest put && !put.hasRequestId())
+        || (request instanceof DeleteRequest delete && !delete.hasRequestId());
+  }
+
+  @SuppressWarnings("unchecked") // Each branch keeps the request's type.
+  Call<Q, R, T> withRequestId(String id) {
+    Object identified =
+        request instanceof PutRequest put
+            ? put.toBuilder().setRequestId(id).build()
+            : ((DeleteRequest) request).toBuilder().setRequestId(id).build();
+    return new Call<>(method, (Q) identified, decoder, absentReason);
+  }
+
+  int requestBytes() {
+    return ((MessageLite) request).getSerializedSize();
+  }
+
+  /** Parses the response of a call on a stream, without the copy that gRPC's marshaller makes. */
+  @SuppressWarnings("unchecked") // The prototype has the type R.
+  R parseResponse(ByteString encoded) throws InvalidProtocolBufferException {
+    var marshaller = (MethodDescriptor.PrototypeMarshaller<R>) method.getResponseMarshaller();
+    return (R)
+        ((MessageLite) marshaller.getMessagePrototype()).getParserForType().parseFrom(encoded);
   }
 
   /** Returns whether a lost response leaves the outcome unknown. */

@@ -2,7 +2,7 @@ package io.github.kvstore.client;
 
 import java.time.Duration;
 
-/** Observes unary calls, for example to record metrics. */
+/** Observes finished calls, for example to record metrics. */
 @FunctionalInterface
 public interface CallListener {
   /**

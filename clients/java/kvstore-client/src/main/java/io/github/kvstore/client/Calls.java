@@ -82,11 +82,10 @@ final class Calls {
 
   private static Call<?, ?, Long> putCall(
       String key, PutRequest.Builder request, PutOptions options) {
-    request
-        .setKey(Checks.key(key))
-        .setKeepTtl(options.keepTtl)
-        .setIfExists(options.ifExists)
-        .setRequestId(Checks.requestId(options.requestId));
+    request.setKey(Checks.key(key)).setKeepTtl(options.keepTtl).setIfExists(options.ifExists);
+    if (options.requestId != null) {
+      request.setRequestId(options.requestId);
+    }
     if (options.ttl != 0) {
       request.setTtl(options.ttl);
     }
@@ -103,10 +102,10 @@ final class Calls {
   }
 
   Call<?, ?, Boolean> delete(String key, WriteOptions options) {
-    var request =
-        DeleteRequest.newBuilder()
-            .setKey(Checks.key(key))
-            .setRequestId(Checks.requestId(options.requestId));
+    var request = DeleteRequest.newBuilder().setKey(Checks.key(key));
+    if (options.requestId != null) {
+      request.setRequestId(options.requestId);
+    }
     if (options.ifVersion != null) {
       request.setIfVersion(options.ifVersion.forKey(key));
     }

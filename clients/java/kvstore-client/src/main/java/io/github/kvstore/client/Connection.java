@@ -14,6 +14,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
 
 /** One HTTP/2 connection, which opens on demand. Call listeners run on the Netty event loop. */
 final class Connection {
@@ -31,6 +32,9 @@ final class Connection {
   private final Duration idleTimeout;
   private final AtomicLong reconnectedAt = new AtomicLong(System.nanoTime());
   private final List<ManagedChannel> replaced = new ArrayList<>(); // may still have calls
+  private final AtomicLong generation = new AtomicLong();
+  private final AtomicReference<SilenceDetector> silence =
+      new AtomicReference<>(new SilenceDetector());
   private volatile ManagedChannel channel;
   private ChannelCredentials credentials;
   private volatile long renewals; // the security directory's count at the last check
@@ -50,7 +54,18 @@ final class Connection {
   }
 
   <Q, R> ClientCall<Q, R> newCall(MethodDescriptor<Q, R> method, CallOptions options) {
-    return refreshedChannel().newCall(method, options);
+    return refreshedChannel().newCall(method, options.withStreamTracerFactory(silence.get()));
+  }
+
+  /** Returns a number that changes when new calls must no longer use the earlier streams. */
+  long generation() {
+    replaceIfOutdated();
+    return generation.get();
+  }
+
+  /** Records that a call on a stream has ended without its result. */
+  void recordUnanswered() {
+    silence.get().recordUnanswered();
   }
 
   /** Starts to connect if necessary, without waiting for the handshake. */
@@ -59,13 +74,26 @@ final class Connection {
   }
 
   private ManagedChannel refreshedChannel() {
-    if (address.tls()) {
-      followRenewal();
-    }
+    replaceIfOutdated();
     if (!isReady()) {
       reconnect();
     }
     return channel;
+  }
+
+  private void replaceIfOutdated() {
+    if (address.tls()) {
+      followRenewal();
+    }
+
+    SilenceDetector detector = silence.get();
+    // A handshake in progress is left alone, because a slow handshake would never finish.
+    if (detector.isSuspect()
+        && silence.compareAndSet(detector, new SilenceDetector())
+        && isReady()) {
+      channel.enterIdle(); // Calls in flight continue on the old connection.
+      generation.incrementAndGet();
+    }
   }
 
   /**
@@ -84,6 +112,7 @@ final class Connection {
   }
 
   private void reconnect() {
+    silence.get().reset();
     long last = reconnectedAt.get();
     long now = System.nanoTime();
     if (now - last < RECONNECT_INTERVAL || !reconnectedAt.compareAndSet(last, now)) {
@@ -108,6 +137,7 @@ final class Connection {
     ManagedChannel outdated = channel;
     credentials = current;
     channel = newChannel();
+    generation.incrementAndGet();
     replaced.removeIf(ManagedChannel::isTerminated);
     replaced.add(outdated);
     return outdated;

@@ -13,7 +13,7 @@ import java.util.concurrent.Executor;
 /** Configures a {@link KvClient}. */
 public final class KvClientBuilder {
   private final List<ClientInterceptor> interceptors = new ArrayList<>();
-  private final List<CallListener> listeners = new ArrayList<>();
+  private final List<CallHook> hooks = new ArrayList<>();
   private Map<String, String> environment = System.getenv();
   private List<String> endpoints;
   private Duration timeout = Duration.ofSeconds(5);
@@ -66,8 +66,8 @@ public final class KvClientBuilder {
   }
 
   /**
-   * Sets whether concurrent small calls share messages. The default is true. A client with an
-   * {@link #interceptor} sends every call as its own RPC.
+   * Sets whether small calls share a stream to each node. The default is true. Otherwise, every
+   * call is an RPC of its own.
    */
   public KvClientBuilder pipelining(boolean pipelining) {
     this.pipelining = pipelining;
@@ -80,10 +80,15 @@ public final class KvClientBuilder {
     return this;
   }
 
-  /** Adds a listener for finished calls. */
-  public KvClientBuilder listener(CallListener listener) {
-    listeners.add(Objects.requireNonNull(listener, "listener"));
+  /** Adds a hook that runs around each call. The last hook's trace context is sent. */
+  public KvClientBuilder hook(CallHook hook) {
+    hooks.add(Objects.requireNonNull(hook, "hook"));
     return this;
+  }
+
+  /** Adds a {@link #hook} that reports each finished call with its duration. */
+  public KvClientBuilder listener(CallListener listener) {
+    return hook(Traces.hookOf(Objects.requireNonNull(listener, "listener")));
   }
 
   /**
@@ -99,8 +104,9 @@ public final class KvClientBuilder {
   }
 
   /**
-   * Adds a gRPC interceptor, for example for tracing. The interceptor sees every attempt, with the
-   * values of the caller's {@link io.grpc.Context}, and must not block.
+   * Adds a gRPC interceptor, for example for a proxy's header. It must not block. With {@link
+   * #pipelining}, it sees a stream instead of the calls on that stream, so use a {@link #hook} for
+   * spans and metrics. A unary RPC has the values of its caller's {@link io.grpc.Context}.
    */
   public KvClientBuilder interceptor(ClientInterceptor interceptor) {
     interceptors.add(Objects.requireNonNull(interceptor, "interceptor"));
@@ -150,7 +156,7 @@ public final class KvClientBuilder {
             pipelining,
             new Json(codec != null ? codec : new Jackson2Codec()),
             executor,
-            List.copyOf(listeners),
+            List.copyOf(hooks),
             List.copyOf(interceptors));
     return new KvClient(new Transport(settings), /* timeoutOverride= */ null);
   }

@@ -8,8 +8,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
 
 /**
- * Pipelines operations over one stream, which costs less per operation than unary calls. A session
- * is thread-safe.
+ * Sends operations in order on a stream of its own. A session is thread-safe.
  *
  * <p>Operations on the same key take effect in the order they were started, but futures may
  * complete in any order. Starting an operation <b>blocks</b> while the window is full. The client's
@@ -61,20 +60,22 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
   <T> CompletableFuture<T> submit(Supplier<Call<?, ?, T>> call) {
     try {
       return send(call.get());
-    } catch (InterruptedException e) {
-      return CompletableFuture.failedFuture(Errors.interrupted());
     } catch (RuntimeException e) {
       return CompletableFuture.failedFuture(e);
     }
   }
 
-  private <R, T> CompletableFuture<T> send(Call<?, R, T> call) throws InterruptedException {
+  private <R, T> CompletableFuture<T> send(Call<?, R, T> call) {
+    CallHook.Trace trace = transport.startTrace(call);
     long deadline = System.nanoTime() + timeout.toNanos();
-    if (!window.tryAcquire(deadline - System.nanoTime(), TimeUnit.NANOSECONDS)) {
-      throw Errors.deadlineExceeded(
-          "not sent: the session's window stayed full for " + timeout.toMillis() + " ms");
+    try {
+      enterWindow();
+    } catch (KvException e) {
+      trace.onEnd().accept(e);
+      throw e;
     }
-    CompletableFuture<R> response = stream.send(call);
+
+    CompletableFuture<R> response = stream.send(call, trace);
     // An operation that times out keeps its slot, because its request may still be buffered.
     CompletableFuture<R> limited = response.copy();
     Future<?> timer =
@@ -85,8 +86,29 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
       timer.cancel(false);
       window.release();
     });
-    return limited.handleAsync(
-        (message, error) -> call.result(message, (KvException) Futures.unwrap(error)),
+    // A separate future, because cancelling a dependent stage would skip the hooks.
+    var result = new CompletableFuture<T>();
+    limited.whenCompleteAsync(
+        (message, error) -> {
+          try {
+            result.complete(
+                Transport.finish(call, trace, message, (KvException) Futures.unwrap(error)));
+          } catch (Throwable e) {
+            result.completeExceptionally(e);
+          }
+        },
         transport.executor());
+    return result;
+  }
+
+  private void enterWindow() {
+    try {
+      if (!window.tryAcquire(timeout.toNanos(), TimeUnit.NANOSECONDS)) {
+        throw Errors.deadlineExceeded(
+            "not sent: the session's window stayed full for " + timeout.toMillis() + " ms");
+      }
+    } catch (InterruptedException e) {
+      throw Errors.interrupted();
+    }
   }
 }

@@ -3,7 +3,7 @@ package io.github.kvstore.client;
 import io.grpc.Metadata;
 import java.time.Duration;
 
-/** The connections to one server. Streams use separate connections and never delay unary calls. */
+/** The connections to one server. Watches and sessions have their own, and never delay calls. */
 final class Node {
   private static final Metadata.Key<String> AUTHORIZATION =
       Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
@@ -19,11 +19,11 @@ final class Node {
   private final SecurityDirectory security;
   private final boolean isPrivate;
 
-  Node(Address address, Settings settings) {
+  Node(Transport transport, Address address, Settings settings) {
     this.address = address;
     this.unary = new Connection(address, settings, Duration.ofMinutes(30));
     this.streams = new StreamPool(address, settings);
-    this.pipeline = new Pipeline(this, settings);
+    this.pipeline = new Pipeline(transport, this, settings.pipelining());
     this.security = settings.security();
     this.isPrivate = address.isPrivate();
   }

@@ -110,7 +110,7 @@ public final class PutOptions {
         ttl, keepTtl, lease, ifVersion, ifExists, requestId, Checks.comment(comment));
   }
 
-  /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
+  /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a unique id. */
   public PutOptions withRequestId(String requestId) {
     return new PutOptions(
         ttl,

@@ -39,13 +39,13 @@ final class RenewingSession {
     return stream.operationTimedOut(write);
   }
 
-  <R> CompletableFuture<R> send(Call<?, R, ?> call) {
+  <R> CompletableFuture<R> send(Call<?, R, ?> call, CallHook.Trace trace) {
     long renewals = transport.security().renewals();
     var response = new CompletableFuture<R>();
     Consumer<Throwable> send =
         error ->
             forward(
-                error == null ? stream.send(call) : CompletableFuture.failedFuture(error),
+                error == null ? stream.send(call, trace) : CompletableFuture.failedFuture(error),
                 response);
 
     serial.execute(() -> {

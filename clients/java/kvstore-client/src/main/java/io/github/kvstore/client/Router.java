@@ -143,7 +143,10 @@ final class Router {
   }
 
   void observeEpoch(Metadata headers) {
-    String epoch = headers.get(EPOCH);
+    observeEpoch(headers.get(EPOCH));
+  }
+
+  void observeEpoch(String epoch) {
     Table current = table;
     if (epoch != null && current != null && !epoch.equals(current.ring().epoch())) {
       outdated = true;
@@ -304,7 +307,7 @@ final class Router {
             .findFirst()
             .orElse(null);
     if (node == null) {
-      node = new Node(address, settings);
+      node = new Node(transport, address, settings);
       discovered.put(node, System.nanoTime());
     }
     return node;

@@ -1,36 +1,25 @@
 package io.github.kvstore.client;
 
-import com.google.protobuf.Descriptors.Descriptor;
-import com.google.protobuf.Descriptors.FieldDescriptor;
-import com.google.protobuf.Message;
-import io.github.kvstore.v1.KvServiceGrpc;
-import io.github.kvstore.v1.SessionRequest;
-import io.github.kvstore.v1.SessionResponse;
-import io.grpc.ClientCall;
+import com.google.protobuf.InvalidProtocolBufferException;
+import io.github.kvstore.v1.PipelineServiceGrpc;
+import io.github.kvstore.v1.PipelinedResult;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.SynchronizationContext;
 import java.time.Duration;
-import java.util.HashMap;
-import java.util.Map;
+import java.util.HashSet;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.function.Supplier;
-import java.util.stream.Collectors;
 
 /**
- * Opens a Session call and matches its responses to requests. All state changes run in {@code
- * serial}.
+ * Opens an ordered {@link CallStream} with failover, and fails its operations when it ends. All
+ * state changes run in {@code serial}.
  */
 final class SessionStream {
-  /** The field of SessionRequest for each request type. Its response field has the same name. */
-  private static final Map<Descriptor, FieldDescriptor> REQUEST_FIELDS =
-      SessionRequest.getDescriptor().getFields().stream()
-          .filter(field -> field.getRealContainingOneof() != null)
-          .collect(Collectors.toUnmodifiableMap(FieldDescriptor::getMessageType, field -> field));
-
-  private record InFlight(
-      boolean write, FieldDescriptor field, CompletableFuture<Object> response) {}
+  static final Metadata.Key<String> ORDERED =
+      Metadata.Key.of("kvstore-ordered", Metadata.ASCII_STRING_MARSHALLER);
 
   /** The count of certificate renewals just before the stream was opened. */
   final long renewals;
@@ -39,7 +28,7 @@ final class SessionStream {
       new SynchronizationContext((thread, error) -> crash(error));
   private final CompletableFuture<SessionStream> opened = new CompletableFuture<>();
   private final CompletableFuture<Void> ended = new CompletableFuture<>();
-  private final Map<Long, InFlight> inFlight = new HashMap<>();
+  private final Set<Operation<?>> inFlight = new HashSet<>();
   private final Transport transport;
   private final Duration timeout;
   private final long openDeadline;
@@ -47,10 +36,9 @@ final class SessionStream {
   private final FailoverLimit failover;
   private volatile Node node;
   private Listener listener; // null between attempts
-  private ClientCall<SessionRequest, SessionResponse> call; // null without an open stream
+  private CallStream<Operation<?>> stream; // null without an open stream
   private CompletableFuture<Boolean> drained; // null unless a drain is waiting
   private boolean lostOperations;
-  private long lastId;
   private Supplier<KvException> rejection; // null while operations are accepted
 
   private SessionStream(Transport transport, Duration timeout) {
@@ -63,9 +51,10 @@ final class SessionStream {
   }
 
   static PendingResource<SessionStream> open(Transport transport, Duration timeout) {
-    var stream = new SessionStream(transport, timeout);
+    var session = new SessionStream(transport, timeout);
     return new PendingResource<>(
-        stream.start(), () -> stream.serial.execute(() -> stream.end(Status.OK, new Metadata())));
+        session.start(),
+        () -> session.serial.execute(() -> session.end(Status.OK, new Metadata())));
   }
 
   CompletableFuture<SessionStream> openSuccessor() {
@@ -108,33 +97,25 @@ final class SessionStream {
         "the session received no response within " + timeout.toMillis() + " ms");
   }
 
-  @SuppressWarnings("unchecked") // The response field has the type of the unary response.
-  <R> CompletableFuture<R> send(Call<?, R, ?> unary) {
-    FieldDescriptor field = REQUEST_FIELDS.get(((Message) unary.request()).getDescriptorForType());
-    var request = SessionRequest.newBuilder().setField(field, unary.request());
-    var response = new CompletableFuture<Object>();
-    var operation =
-        new InFlight(
-            unary.isWrite(),
-            SessionResponse.getDescriptor().findFieldByName(field.getName()),
-            response);
+  <R> CompletableFuture<R> send(Call<?, R, ?> call, CallHook.Trace trace) {
+    var operation = new Operation<>(call, trace);
     serial.execute(() -> {
       if (rejection != null) {
-        response.completeExceptionally(rejection.get());
+        operation.response.completeExceptionally(rejection.get());
       } else {
-        inFlight.put(++lastId, operation);
-        call.sendMessage(request.setId(lastId).build());
+        inFlight.add(operation);
+        stream.add(operation); // If the stream has just ended, `end` fails the operation.
       }
     });
-    return (CompletableFuture<R>) response;
+    return operation.response;
   }
 
   /** Half-closes the stream, after which the server sends the remaining responses. */
   CompletableFuture<Void> finish(Duration timeout) {
     serial.execute(() -> {
       rejection = () -> Errors.closed("the session");
-      if (call != null) {
-        call.halfClose();
+      if (stream != null) {
+        stream.halfClose();
       }
     });
     limit(ended, timeout);
@@ -156,16 +137,18 @@ final class SessionStream {
   private void connect() {
     if (!ended.isDone()) {
       node = transport.endpoint();
-      call = transport.newStream(node, KvServiceGrpc.getSessionMethod());
       var attempt = new Listener();
       listener = attempt;
-      call.start(attempt, new Metadata());
-      call.request(Integer.MAX_VALUE); // The session's window bounds the responses.
+      var headers = new Metadata();
+      headers.put(ORDERED, "1");
+      stream = new CallStream<>(transport, attempt, /* awaitsHeaders= */ true);
+      stream.start(
+          () -> transport.newStream(node, PipelineServiceGrpc.getMultiplexMethod()), headers);
 
       if (failover.nanos() < openDeadline - System.nanoTime()) {
         Future<?> timer =
             transport.schedule(() -> attempt.ifCurrent(this::failOver), failover.nanos());
-        opened.whenComplete((stream, error) -> timer.cancel(false));
+        opened.whenComplete((session, error) -> timer.cancel(false));
       }
     }
   }
@@ -177,35 +160,32 @@ final class SessionStream {
     }
 
     String message = node + " did not accept the session in time";
-    call.cancel(message, null);
+    stream.cancel();
     transport.failedAt(node, Errors.deadlineExceeded(message));
     failover.recordTimeout();
     connect();
   }
 
-  private void receive(SessionResponse message) {
-    InFlight operation = inFlight.get(message.getId());
-    if (operation == null || !(message.hasStatus() || message.hasField(operation.field()))) {
-      end(
-          Status.INTERNAL.withDescription(
-              "response " + message.getId() + " matches no operation in flight"),
-          new Metadata());
-      return;
+  private <R> void receive(Operation<R> operation, PipelinedResult result) {
+    try {
+      if (result.hasResponse()) {
+        operation.response.complete(operation.call.parseResponse(result.getResponse()));
+      } else if (result.hasStatus()) {
+        operation.response.completeExceptionally(
+            Errors.of(result.getStatus(), operation.call.isWrite()));
+      } else {
+        throw new InvalidProtocolBufferException("it has neither a response nor an error");
+      }
+      inFlight.remove(operation);
+      reportIfDrained();
+    } catch (InvalidProtocolBufferException e) {
+      Status status = Status.INTERNAL.withDescription(node + " sent an invalid result");
+      end(status.withCause(e), new Metadata());
     }
-    inFlight.remove(message.getId());
-    if (message.getId() % Integer.MAX_VALUE == 1) {
-      call.request(Integer.MAX_VALUE); // gRPC has no unlimited demand, so stay ahead of the ids.
-    }
-    if (message.hasStatus()) {
-      operation.response().completeExceptionally(Errors.of(message.getStatus(), operation.write()));
-    } else {
-      operation.response().complete(message.getField(operation.field()));
-    }
-    reportIfDrained();
   }
 
   private void closed(Status status, Metadata trailers) {
-    call = null;
+    stream = null;
     listener = null;
     if (opened.isDone()) {
       end(status, trailers);
@@ -227,9 +207,9 @@ final class SessionStream {
     if (ended.isDone()) {
       return;
     }
-    if (call != null) {
-      call.cancel("the client closed the session", null);
-      call = null;
+    if (stream != null) {
+      stream.cancel();
+      stream = null;
     }
     if (rejection == null) {
       rejection = () -> errorOf(status, trailers, false);
@@ -239,12 +219,9 @@ final class SessionStream {
     if (!clean) {
       transport.failedAt(node, error);
     }
-    inFlight
-        .values()
-        .forEach(operation ->
-            operation
-                .response()
-                .completeExceptionally(errorOf(status, trailers, operation.write())));
+    for (Operation<?> operation : inFlight) {
+      operation.response.completeExceptionally(errorOf(status, trailers, operation.call.isWrite()));
+    }
     lostOperations = !inFlight.isEmpty();
     inFlight.clear();
     reportIfDrained();
@@ -263,20 +240,58 @@ final class SessionStream {
         write);
   }
 
-  private final class Listener extends ClientCall.Listener<SessionResponse> {
+  private final class Operation<R> implements StreamedCall {
+    final Call<?, R, ?> call;
+    final CompletableFuture<R> response = new CompletableFuture<>();
+    private final CallHook.Trace trace;
+    private final RequestIds.Id requestId; // null unless the client generates it here
+
+    Operation(Call<?, R, ?> call, CallHook.Trace trace) {
+      this.requestId = call.needsRequestId() ? transport.requestIds().next() : null;
+      this.call = requestId == null ? call : call.withRequestId(requestId.text());
+      this.trace = trace;
+    }
+
+    @Override
+    public Call<?, ?, ?> call() {
+      return call;
+    }
+
+    @Override
+    public CallHook.Trace trace() {
+      return trace;
+    }
+
+    /** A write that the node gave up early could be overtaken by the next write to its key. */
+    @Override
+    public int timeoutMillis() {
+      return 0;
+    }
+
+    @Override
+    public boolean isAbandoned() {
+      return false;
+    }
+
+    @Override
+    public void onResult(PipelinedResult result) {
+      if (requestId != null && result.hasResponse()) {
+        requestId.release();
+      }
+      serial.execute(() -> receive(this, result));
+    }
+  }
+
+  private final class Listener implements CallStream.Owner<Operation<?>> {
     /** Only the response headers confirm that the server has accepted the stream. */
     @Override
-    public void onHeaders(Metadata headers) {
+    public void onHeaders() {
       ifCurrent(() -> opened.complete(SessionStream.this));
     }
 
     @Override
-    public void onMessage(SessionResponse message) {
-      ifCurrent(() -> receive(message));
-    }
-
-    @Override
-    public void onClose(Status status, Metadata trailers) {
+    public void onClose(
+        Status status, Metadata trailers, CallStream.Removed<Operation<?>> unfinished) {
       ifCurrent(() -> closed(status, trailers));
     }
 

@@ -14,5 +14,5 @@ record Settings(
     boolean pipelining,
     Json json,
     Executor executor,
-    List<CallListener> listeners,
+    List<CallHook> hooks,
     List<ClientInterceptor> interceptors) {}

@@ -1,11 +1,13 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.client.CallHook.Trace;
 import io.grpc.ClientCall;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import io.grpc.Status.Code;
 import java.time.Duration;
+import java.time.InstantSource;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CancellationException;
@@ -15,29 +17,24 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 
 /**
  * The state that all views of a client share: endpoints, routing and lifecycle.
  *
- * <p>Responses arrive on a Netty event loop, which runs no callbacks, codecs or listeners. A
- * blocking call finishes on its own thread and an asynchronous call on the executor, so either
- * needs only one thread switch per response.
+ * <p>Responses arrive on a Netty event loop, which runs no callbacks, codecs or hooks. A blocking
+ * call finishes on its own thread and an asynchronous call on the executor, so either needs only
+ * one thread switch per response.
  */
 final class Transport {
-  private static final System.Logger LOG = System.getLogger(Transport.class.getName());
-
-  /** The number of calls in flight that may share a message, whether they do or not. */
-  final AtomicInteger smallCalls = new AtomicInteger();
-
   private final Settings settings;
   private final Calls calls;
   private final List<Node> endpoints;
   private final AtomicReference<Node> preferred;
   private final Router router;
   private final Hedger hedger = new Hedger(this);
+  private final RequestIds requestIds = new RequestIds(InstantSource.system());
   private final DefaultLockTtl defaultLockTtl = new DefaultLockTtl();
   private final Map<Object, Runnable> closeHooks = new ConcurrentHashMap<>();
   private final AtomicBoolean closed = new AtomicBoolean();
@@ -49,7 +46,7 @@ final class Transport {
     endpoints =
         settings.endpoints().stream()
             .distinct()
-            .map(address -> new Node(address, settings))
+            .map(address -> new Node(this, address, settings))
             .toList();
     preferred = new AtomicReference<>(endpoints.get(0));
     router = new Router(this, settings);
@@ -77,6 +74,10 @@ final class Transport {
 
   Hedger hedger() {
     return hedger;
+  }
+
+  RequestIds requestIds() {
+    return requestIds;
   }
 
   DefaultLockTtl defaultLockTtl() {
@@ -112,12 +113,17 @@ final class Transport {
 
   /** Starts a call with retries. The future completes on an event loop or the timer. */
   <R> CompletableFuture<R> invoke(Call<?, R, ?> call, Duration timeout) {
-    return new UnaryCall<>(this, call, timeout, null).start();
+    return invoke(call, timeout, Traces.NONE);
+  }
+
+  private <R> CompletableFuture<R> invoke(Call<?, R, ?> call, Duration timeout, Trace trace) {
+    return new UnaryCall<>(this, call, trace, timeout, null).start();
   }
 
   /** Like {@link #invoke}, for a read so cheap that a slow response suggests a frozen node. */
   <R> CompletableFuture<R> invokeWithFailoverLimit(Call<?, R, ?> call, Duration timeout) {
-    return new UnaryCall<>(this, call, timeout, new FailoverLimit(this, timeout)).start();
+    return new UnaryCall<>(this, call, Traces.NONE, timeout, new FailoverLimit(this, timeout))
+        .start();
   }
 
   /** Makes a blocking call. */
@@ -131,8 +137,8 @@ final class Transport {
     if (Thread.currentThread().isInterrupted()) {
       throw Errors.interrupted();
     }
-    long started = System.nanoTime();
-    CompletableFuture<R> future = invoke(call, timeout);
+    Trace trace = startTrace(call);
+    CompletableFuture<R> future = invoke(call, timeout, trace);
     onStart.accept(future);
     R response = null;
     KvException error = null;
@@ -149,13 +155,13 @@ final class Transport {
         error.fillInStackTrace(); // Shows the application's frames instead of Netty's.
       }
     }
-    return finish(call, started, response, error);
+    return finish(call, trace, response, error);
   }
 
   /** Makes an asynchronous call, whose future completes on the executor. */
   <R, T> CompletableFuture<T> submit(Call<?, R, T> call, Duration timeout) {
-    long started = System.nanoTime();
-    CompletableFuture<R> future = invoke(call, timeout);
+    Trace trace = startTrace(call);
+    CompletableFuture<R> future = invoke(call, timeout, trace);
     var result = new CompletableFuture<T>();
     result.whenComplete((value, error) -> future.cancel(false));
     future.whenComplete((response, thrown) ->
@@ -165,7 +171,7 @@ final class Transport {
                 thrown instanceof CancellationException
                     ? abandoned(call, "the call was cancelled")
                     : (KvException) thrown;
-            result.complete(finish(call, started, response, error));
+            result.complete(finish(call, trace, response, error));
           } catch (Throwable e) {
             result.completeExceptionally(e);
           }
@@ -179,17 +185,14 @@ final class Transport {
         : Errors.cancelled(message);
   }
 
-  private <R, T> T finish(Call<?, R, T> call, long started, R response, KvException error) {
-    for (CallListener listener : settings.listeners()) {
-      try {
-        listener.onCall(
-            call.method().getBareMethodName(),
-            Duration.ofNanos(System.nanoTime() - started),
-            call.isFailure(error) ? error : null);
-      } catch (RuntimeException e) {
-        LOG.log(System.Logger.Level.WARNING, "a CallListener failed", e);
-      }
-    }
+  /** Runs the hooks for a call of the application, which must later reach {@link #finish}. */
+  Trace startTrace(Call<?, ?, ?> call) {
+    return Traces.start(settings.hooks(), call);
+  }
+
+  /** Reports the end of a call to the hooks, and then decodes its response or throws its error. */
+  static <R, T> T finish(Call<?, R, T> call, Trace trace, R response, KvException error) {
+    trace.onEnd().accept(call.isFailure(error) ? error : null);
     return call.result(response, error);
   }
 

@@ -1,20 +1,19 @@
 package io.github.kvstore.client;
 
-import com.google.protobuf.ByteString;
+import com.google.protobuf.InvalidProtocolBufferException;
+import io.github.kvstore.client.CallHook.Trace;
+import io.github.kvstore.v1.PipelinedResult;
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
 import io.grpc.Context;
-import io.grpc.Deadline;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.Status.Code;
-import io.grpc.StatusRuntimeException;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 
 /**
@@ -24,21 +23,29 @@ import java.util.concurrent.atomic.AtomicReference;
 final class UnaryCall<Q, R> {
   private final Transport transport;
   private final Call<Q, R, ?> call;
+  private final RequestIds.Id requestId; // null unless the client generates it here
+  private final Trace trace;
   private final long deadline;
   private final Retries retries;
   private final FailoverLimit failover; // null if an endpoint gets all the remaining time
 
-  // Keeps the caller's tracing values, but not the cancellation of a surrounding server call.
-  private final Context context = Context.current().fork();
+  private final Context context = Context.current();
   private final CompletableFuture<R> result = new CompletableFuture<>();
   private Node follower;
   private Node leader;
   private volatile Attempt current;
   private volatile Attempt hedge;
 
-  UnaryCall(Transport transport, Call<Q, R, ?> call, Duration timeout, FailoverLimit failover) {
+  UnaryCall(
+      Transport transport,
+      Call<Q, R, ?> call,
+      Trace trace,
+      Duration timeout,
+      FailoverLimit failover) {
     this.transport = transport;
-    this.call = call;
+    this.requestId = call.needsRequestId() ? transport.requestIds().next() : null;
+    this.call = requestId == null ? call : call.withRequestId(requestId.text());
+    this.trace = trace;
     this.deadline = System.nanoTime() + timeout.toNanos();
     this.retries = new Retries(transport, deadline);
     this.failover = failover;
@@ -96,13 +103,15 @@ final class UnaryCall<Q, R> {
     if (call.mayHedge()) {
       transport.hedger().watch(attempt);
     }
-    if (!attempt.share()) {
+    if (!attempt.node.pipeline.add(attempt)) {
       sendUnary(attempt);
     }
   }
 
   private void sendUnary(Attempt attempt) {
-    Context previous = context.attach();
+    // Keeps the caller's values, but not the cancellation of a surrounding server call.
+    Context forked = context.fork();
+    Context previous = forked.attach();
     try {
       attempt.send();
       cancelIfAbandoned();
@@ -117,7 +126,7 @@ final class UnaryCall<Q, R> {
       error.initCause(e);
       fail(error);
     } finally {
-      context.detach(previous);
+      forked.detach(previous);
     }
   }
 
@@ -158,33 +167,42 @@ final class UnaryCall<Q, R> {
   }
 
   private final class Attempt extends ClientCall.Listener<R>
-      implements Pipeline.Listener, Hedger.Wait {
+      implements Pipeline.Attempt, Hedger.Wait {
     private final Node node;
-    private final Deadline limit;
+    private final long limit;
     private final boolean retryOnTimeout;
 
     // Set only after the request is written, because ClientCall is not thread-safe.
     private final AtomicReference<ClientCall<Q, R>> cancellable = new AtomicReference<>();
     private final SendDetector sendDetector = new SendDetector();
-    private final AtomicBoolean isCounted = new AtomicBoolean();
     private R response;
     private Attempt original; // the attempt that this one duplicates, or null
     private volatile boolean hasEnded;
 
     Attempt(Node node, long nanos, boolean retryOnTimeout) {
       this.node = node;
-      this.limit = Deadline.after(nanos, TimeUnit.NANOSECONDS);
+      this.limit = System.nanoTime() + nanos;
       this.retryOnTimeout = retryOnTimeout;
     }
 
-    /** Adds the attempt to a shared message. Returns false if it must be sent as a unary RPC. */
-    boolean share() {
-      if (!node.pipeline.carries(call)) {
-        return false;
-      }
-      isCounted.set(true);
-      boolean isAlone = transport.smallCalls.getAndIncrement() == 0;
-      return !isAlone && node.pipeline.add(transport, call, limit, this);
+    @Override
+    public Call<?, ?, ?> call() {
+      return call;
+    }
+
+    @Override
+    public Trace trace() {
+      return trace;
+    }
+
+    @Override
+    public long deadline() {
+      return limit;
+    }
+
+    @Override
+    public int timeoutMillis() {
+      return Math.clamp(Math.ceilDiv(limit - System.nanoTime(), 1_000_000), 1, Integer.MAX_VALUE);
     }
 
     @Override
@@ -211,22 +229,22 @@ final class UnaryCall<Q, R> {
       }
     }
 
-    /** Ends the attempt's part in pipelining and hedging. */
+    /** Ends the attempt's part in hedging. */
     void end() {
       hasEnded = true;
       transport.hedger().forget(this);
-      if (isCounted.getAndSet(false)) {
-        transport.smallCalls.decrementAndGet();
-      }
     }
 
     void send() {
       Metadata headers = node.headers();
       transport.router().addEpoch(headers);
+      Traces.addHeaders(trace, headers);
       ClientCall<Q, R> rpc =
           node.unary.newCall(
               call.method(),
-              CallOptions.DEFAULT.withDeadline(limit).withStreamTracerFactory(sendDetector));
+              CallOptions.DEFAULT
+                  .withDeadlineAfter(limit - System.nanoTime(), TimeUnit.NANOSECONDS)
+                  .withStreamTracerFactory(sendDetector));
       rpc.start(this, headers);
       rpc.request(2); // The second slot lets a malformed response reach onClose.
       rpc.sendMessage(call.request());
@@ -257,7 +275,6 @@ final class UnaryCall<Q, R> {
     public void onHeaders(Metadata headers) {
       transport.router().observeEpoch(headers);
       transport.defaultLockTtl().observe(call.method(), headers);
-      node.pipeline.observe(headers);
     }
 
     @Override
@@ -269,10 +286,7 @@ final class UnaryCall<Q, R> {
     public void onClose(Status status, Metadata trailers) {
       Threads.markResponseThread();
       if (status.isOk() && response != null) {
-        end();
-        if (result.complete(response) && hedge != null && hedge.original == this) {
-          transport.hedger().pause();
-        }
+        succeed(response);
       } else {
         onFailure(status, trailers, sendDetector.isSent());
       }
@@ -284,20 +298,34 @@ final class UnaryCall<Q, R> {
     }
 
     @Override
-    public void onResponse(ByteString encoded) {
-      try {
-        response = call.method().parseResponse(encoded.newInput());
-        onClose(Status.OK, null);
-      } catch (StatusRuntimeException e) {
-        onFailure(e.getStatus(), new Metadata(), /* sent= */ true);
+    public void onResult(PipelinedResult outcome) {
+      if (outcome.hasResponse()) {
+        try {
+          succeed(call.parseResponse(outcome.getResponse()));
+        } catch (InvalidProtocolBufferException e) {
+          Status status = Status.INTERNAL.withDescription(node + " sent an invalid response");
+          onFailure(status.withCause(e), new Metadata(), /* sent= */ true);
+        }
+      } else if (result.isDone()) {
+        end();
+      } else if (outcome.hasStatus()) {
+        end();
+        retry(this, Errors.of(outcome.getStatus(), call.isWrite()));
+      } else if (outcome.hasDeclined()) {
+        sendUnary(this);
+      } else {
+        onFailure(Status.OK, new Metadata(), /* sent= */ true);
       }
     }
 
-    @Override
-    public void onError(com.google.rpc.Status status) {
+    private void succeed(R message) {
       end();
-      if (!result.isDone()) {
-        retry(this, Errors.of(status, call.isWrite()));
+      // The release comes first, so that the caller's next write finds the slot.
+      if (requestId != null && !result.isDone()) {
+        requestId.release();
+      }
+      if (result.complete(message) && hedge != null && hedge.original == this) {
+        transport.hedger().pause();
       }
     }
 
@@ -312,17 +340,16 @@ final class UnaryCall<Q, R> {
       }
     }
 
-    @Override
-    public void onDeclined() {
-      sendUnary(this);
-    }
-
     private Status explain(Status status, boolean sent) {
       if (status.isOk()) {
         return Status.INTERNAL.withDescription(node + " sent no response");
       }
       if (sent) {
         return status;
+      }
+      if (status.getCode() == Code.DEADLINE_EXCEEDED && node.unary.isReady()) {
+        return status.withDescription(
+            node + " did not accept the call in time, so nothing was sent");
       }
       return status.withDescription(
           "no connection to "

@@ -52,7 +52,7 @@ public final class WriteOptions {
     return new WriteOptions(ifVersion, requestId, Checks.comment(comment));
   }
 
-  /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
+  /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a unique id. */
   public WriteOptions withRequestId(String requestId) {
     return new WriteOptions(
         ifVersion, Checks.text("INVALID_REQUEST_ID", "the request id", requestId), comment);

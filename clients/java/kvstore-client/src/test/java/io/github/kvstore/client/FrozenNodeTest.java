@@ -5,6 +5,7 @@ import static io.github.kvstore.client.ScriptedCluster.waitUntil;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import io.github.kvstore.v1.PipelineRequest;
 import io.github.kvstore.v1.WatchResponse;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
@@ -326,6 +327,15 @@ class FrozenNodeTest {
       }
 
       return new SimpleForwardingClientCall<>(next.newCall(method, options)) {
+        @Override
+        public void sendMessage(Q message) {
+          if (message instanceof PipelineRequest request
+              && request.getCallsList().stream().anyMatch(it -> it.getMethod().equals(freezeAt))) {
+            relay.freeze();
+          }
+          super.sendMessage(message);
+        }
+
         @Override
         public void start(Listener<R> listener, Metadata headers) {
           super.start(

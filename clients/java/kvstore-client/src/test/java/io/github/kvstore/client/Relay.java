@@ -6,6 +6,8 @@ import java.net.ServerSocket;
 import java.net.Socket;
 import java.time.Duration;
 import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicLong;
 
@@ -14,6 +16,7 @@ final class Relay implements AutoCloseable {
   private final ServerSocket server = new ServerSocket(0, 50, InetAddress.getLoopbackAddress());
   private final List<Socket> sockets = new CopyOnWriteArrayList<>();
   private final AtomicLong bytesLeft = new AtomicLong(Long.MAX_VALUE);
+  private final Set<Socket> forgotten = ConcurrentHashMap.newKeySet();
   private volatile Duration handshakeDelay = Duration.ZERO;
 
   Relay(Address target) throws IOException {
@@ -34,6 +37,11 @@ final class Relay implements AutoCloseable {
 
   void freezeAfter(long bytes) {
     bytesLeft.set(bytes);
+  }
+
+  /** Drops the data of the open connections without closing them, as a NAT gateway may. */
+  void forgetConnections() {
+    forgotten.addAll(sockets);
   }
 
   /** Holds the node's first bytes on each new connection. */
@@ -68,7 +76,9 @@ final class Relay implements AutoCloseable {
       to.setTcpNoDelay(true);
       int count;
       while ((count = from.getInputStream().read(buffer)) > 0 && bytesLeft.addAndGet(-count) >= 0) {
-        to.getOutputStream().write(buffer, 0, count);
+        if (!forgotten.contains(from)) {
+          to.getOutputStream().write(buffer, 0, count);
+        }
       }
     } catch (IOException expected) {
       // The connection was closed.

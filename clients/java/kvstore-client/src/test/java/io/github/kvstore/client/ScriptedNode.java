@@ -5,6 +5,11 @@ import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.GrantLeaseRequest;
 import io.github.kvstore.v1.GrantLeaseResponse;
 import io.github.kvstore.v1.KvServiceGrpc;
+import io.github.kvstore.v1.PipelineRequest;
+import io.github.kvstore.v1.PipelineResponse;
+import io.github.kvstore.v1.PipelineServiceGrpc;
+import io.github.kvstore.v1.PipelinedCall;
+import io.github.kvstore.v1.PipelinedResult;
 import io.github.kvstore.v1.PutRequest;
 import io.github.kvstore.v1.PutResponse;
 import io.github.kvstore.v1.RangeRequest;
@@ -13,8 +18,6 @@ import io.github.kvstore.v1.RenewLeasesRequest;
 import io.github.kvstore.v1.RenewLeasesResponse;
 import io.github.kvstore.v1.RevokeLeaseRequest;
 import io.github.kvstore.v1.RevokeLeaseResponse;
-import io.github.kvstore.v1.SessionRequest;
-import io.github.kvstore.v1.SessionResponse;
 import io.github.kvstore.v1.WatchRequest;
 import io.github.kvstore.v1.WatchResponse;
 import io.grpc.Metadata;
@@ -73,17 +76,54 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   final Inbox<RangeRequest, RangeResponse> ranges = new Inbox<>();
   final Inbox<PutRequest, PutResponse> puts = new Inbox<>();
   final Inbox<RenewLeasesRequest, RenewLeasesResponse> renewals = new Inbox<>();
-  final Inbox<BlockingQueue<SessionRequest>, SessionResponse> sessions = new Inbox<>();
+  final Inbox<BlockingQueue<PipelinedCall>, PipelineResponse> streams = new Inbox<>();
   final BlockingQueue<Long> revoked = new LinkedBlockingQueue<>();
   final AtomicLong grantsToIgnore = new AtomicLong();
   final BlockingQueue<Integer> grantedTtls = new LinkedBlockingQueue<>();
   volatile String lockTtl;
+
+  /** Unless this is set, the node accepts only the streams of sessions, so calls are unary. */
+  volatile boolean servesPipelines;
+
+  /** The headers of the latest RPC. */
+  volatile String authorization;
+
+  volatile String traceparent;
+
   private final AtomicLong lastLease = new AtomicLong();
   final FakeNode server =
       new FakeNode(
           this,
           0,
-          builder -> builder.intercept(new EagerSessionHeaders()).intercept(new LockTtlHeader()));
+          builder ->
+              builder
+                  .addService(new Streams())
+                  .intercept(new StreamHeaders())
+                  .intercept(new LockTtlHeader()));
+
+  static PipelineResponse stored(int index, long version) {
+    var response = PutResponse.newBuilder().setVersion(version).build();
+    return PipelineResponse.newBuilder()
+        .addResults(
+            PipelinedResult.newBuilder().setIndex(index).setResponse(response.toByteString()))
+        .build();
+  }
+
+  /** Makes a call, after which the client's next call opens a stream and does not wait for it. */
+  void warmUp(AsyncKvClient client) throws Exception {
+    Transport transport = client.transport;
+    // On a busy machine, the first connection can take longer than calls wait for a stream.
+    transport.invoke(transport.calls().ring(), client.timeout).get();
+    var put =
+        transport.invoke(transport.calls().put("a", 1, PutOptions.defaults()), client.timeout);
+    var stream = streams.take();
+    stream.request().take();
+    stream.send(stored(0, 1));
+    put.get();
+    stream.out().onCompleted();
+    // The response follows the end of the stream on the same connection.
+    transport.invoke(transport.calls().ring(), client.timeout).get();
+  }
 
   @Override
   public void watch(WatchRequest request, StreamObserver<WatchResponse> out) {
@@ -128,26 +168,28 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
   }
 
   @Override
-  public StreamObserver<SessionRequest> session(StreamObserver<SessionResponse> out) {
-    BlockingQueue<SessionRequest> requests = new LinkedBlockingQueue<>();
-    sessions.add(requests, out);
-    return new StreamObserver<>() {
-      @Override
-      public void onNext(SessionRequest request) {
-        requests.add(request);
-      }
-
-      @Override
-      public void onError(Throwable error) {}
-
-      @Override
-      public void onCompleted() {}
-    };
-  }
-
-  @Override
   public void close() {
     server.close();
+  }
+
+  private final class Streams extends PipelineServiceGrpc.PipelineServiceImplBase {
+    @Override
+    public StreamObserver<PipelineRequest> multiplex(StreamObserver<PipelineResponse> out) {
+      BlockingQueue<PipelinedCall> calls = new LinkedBlockingQueue<>();
+      streams.add(calls, out);
+      return new StreamObserver<>() {
+        @Override
+        public void onNext(PipelineRequest request) {
+          calls.addAll(request.getCallsList());
+        }
+
+        @Override
+        public void onError(Throwable error) {}
+
+        @Override
+        public void onCompleted() {}
+      };
+    }
   }
 
   private final class LockTtlHeader implements ServerInterceptor {
@@ -170,15 +212,25 @@ final class ScriptedNode extends KvServiceGrpc.KvServiceImplBase implements Auto
     }
   }
 
-  /** A real node sends a session's headers at once, but grpc-java waits for the first response. */
-  private static final class EagerSessionHeaders implements ServerInterceptor {
+  /** A real node sends a stream's headers at once, but grpc-java waits for the first response. */
+  private final class StreamHeaders implements ServerInterceptor {
     @Override
     public <Q, R> ServerCall.Listener<Q> interceptCall(
         ServerCall<Q, R> call, Metadata headers, ServerCallHandler<Q, R> next) {
-      if (!call.getMethodDescriptor().equals(KvServiceGrpc.getSessionMethod())) {
+      authorization =
+          headers.get(Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER));
+      traceparent = headers.get(Metadata.Key.of("traceparent", Metadata.ASCII_STRING_MARSHALLER));
+      if (!call.getMethodDescriptor().equals(PipelineServiceGrpc.getMultiplexMethod())) {
         return next.startCall(call, headers);
       }
-      call.sendHeaders(new Metadata());
+      if (!servesPipelines && !headers.containsKey(SessionStream.ORDERED)) {
+        call.close(Status.UNIMPLEMENTED, new Metadata());
+        return new ServerCall.Listener<>() {};
+      }
+
+      var offer = new Metadata();
+      offer.put(RequestIds.SEQUENCES, "1");
+      call.sendHeaders(offer);
       return next.startCall(
           new io.grpc.ForwardingServerCall.SimpleForwardingServerCall<>(call) {
             @Override

@@ -1,35 +1,30 @@
 package io.github.kvstore.client;
 
+import static io.github.kvstore.client.ScriptedNode.stored;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
-import io.github.kvstore.v1.PutResponse;
-import io.github.kvstore.v1.SessionResponse;
+import io.github.kvstore.v1.PipelineResponse;
+import io.github.kvstore.v1.PipelinedResult;
+import io.github.kvstore.v1.PutRequest;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 
 class SessionTest extends ScriptedCluster {
-  private static SessionResponse stored(long id, long version) {
-    return SessionResponse.newBuilder()
-        .setId(id)
-        .setPut(PutResponse.newBuilder().setVersion(version))
-        .build();
-  }
-
   @Test
   void fullWindowBlocksUntilAnyResponseArrives() throws Exception {
     KvSession session = client.session(2);
-    var stream = first.sessions.take();
+    var stream = first.streams.take();
     var a = session.put("a", 1);
     var b = session.put("b", 1);
     inBackground(() -> session.put("c", 1));
-    long idA = stream.request().take().getId();
-    long idB = stream.request().take().getId();
+    stream.request().take();
+    stream.request().take();
     assertThat(stream.request().poll(100, TimeUnit.MILLISECONDS)).isNull();
-    stream.send(stored(idB, 20));
-    assertThat(stream.request().take().getPut().getKey()).isEqualTo("c");
-    stream.send(stored(idA, 10));
+    stream.send(stored(1, 20));
+    assertThat(PutRequest.parseFrom(stream.request().take().getRequest()).getKey()).isEqualTo("c");
+    stream.send(stored(0, 10));
     assertThat(List.of(a.get(), b.get())).containsExactly(10L, 20L);
   }
 
@@ -38,7 +33,7 @@ class SessionTest extends ScriptedCluster {
     KvSession session = client.session();
     var write = session.put("a", 1);
     var read = session.get("a");
-    first.sessions.take().drop();
+    first.streams.take().drop();
     assertFails(write, OutcomeUnknownException.class);
     assertFails(read, UnavailableException.class);
     assertFails(session.put("b", 1), UnavailableException.class);
@@ -47,10 +42,12 @@ class SessionTest extends ScriptedCluster {
   }
 
   @Test
-  void responseOfTheWrongTypeBreaksTheSession() throws Exception {
+  void declinedOperationBreaksTheSession() throws Exception {
     var delete = client.session().delete("a");
-    var stream = first.sessions.take();
-    stream.send(stored(stream.request().take().getId(), 1)).cancelled().get();
+    var stream = first.streams.take();
+    stream.request().take();
+    var declined = PipelinedResult.newBuilder().setDeclined(true);
+    stream.send(PipelineResponse.newBuilder().addResults(declined).build()).cancelled().get();
     assertFails(delete, OutcomeUnknownException.class);
   }
 
@@ -70,7 +67,7 @@ class SessionTest extends ScriptedCluster {
   void openingFailsOver() throws Exception {
     first.close();
     var write = client.session().put("a", 1);
-    second.sessions.take().request().take();
+    second.streams.take().request().take();
     client.close();
     assertFails(write, OutcomeUnknownException.class);
     assertThatThrownBy(client::session).isInstanceOf(ClientClosedException.class);

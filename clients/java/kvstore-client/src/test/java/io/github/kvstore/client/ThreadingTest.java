@@ -113,7 +113,7 @@ class ThreadingTest extends FakeNodeFixture {
   }
 
   @Test
-  void everyAttemptSeesTheCallersContextButNotItsCancellation() {
+  void everyUnaryAttemptSeesTheCallersContextButNotItsCancellation() {
     Context.Key<String> trace = Context.key("trace");
     var seen = new CopyOnWriteArrayList<String>();
     var interceptor =
@@ -125,7 +125,8 @@ class ThreadingTest extends FakeNodeFixture {
             return next.newCall(method, options);
           }
         };
-    KvClient client = own(builder(serve(service)).interceptor(interceptor).build());
+    KvClient client =
+        own(builder(serve(service)).pipelining(false).interceptor(interceptor).build());
     service.failures.add(Status.UNAVAILABLE.asException());
     var context = Context.current().withValue(trace, "t").withCancellation();
     context.cancel(null);

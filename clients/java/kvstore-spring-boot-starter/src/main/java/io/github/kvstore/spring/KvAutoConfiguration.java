@@ -2,6 +2,7 @@ package io.github.kvstore.spring;
 
 import com.fasterxml.jackson.databind.ObjectMapper;
 import io.github.kvstore.client.AsyncKvClient;
+import io.github.kvstore.client.CallHook;
 import io.github.kvstore.client.CallListener;
 import io.github.kvstore.client.Jackson2Codec;
 import io.github.kvstore.client.Jackson3Codec;
@@ -45,6 +46,7 @@ public final class KvAutoConfiguration {
   KvClient kvClient(
       KvProperties properties,
       ObjectProvider<JsonCodec> codec,
+      ObjectProvider<CallHook> hooks,
       ObjectProvider<CallListener> listeners,
       ObjectProvider<KvClientCustomizer> customizers) {
     var builder = KvClient.builder().timeout(properties.timeout()).routing(properties.routing());
@@ -55,6 +57,7 @@ public final class KvAutoConfiguration {
       builder.securityDirectory(Path.of(properties.securityDir()));
     }
     codec.ifAvailable(builder::codec);
+    hooks.orderedStream().forEach(builder::hook);
     listeners.orderedStream().forEach(builder::listener);
     customizers.orderedStream().forEach(customizer -> customizer.customize(builder));
     return builder.build();

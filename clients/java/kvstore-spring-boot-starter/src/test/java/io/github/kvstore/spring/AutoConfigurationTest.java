@@ -8,9 +8,12 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.PropertyNamingStrategies;
 import com.fasterxml.jackson.databind.SerializationFeature;
 import io.github.kvstore.client.AsyncKvClient;
+import io.github.kvstore.client.CallHook;
+import io.github.kvstore.client.ClientClosedException;
 import io.github.kvstore.client.KvClient;
 import java.nio.file.Path;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -78,6 +81,20 @@ class AutoConfigurationTest {
                 .doesNotHaveBean("kvClientMetrics")
                 .doesNotHaveBean("sessionRepository")
                 .doesNotHaveBean("kvstoreHealthIndicator"));
+  }
+
+  @Test
+  void hookBeansSeeTheClientsCalls() {
+    List<String> ended = new ArrayList<>();
+    CallHook hook = method -> new CallHook.Trace(null, null, error -> ended.add(method));
+    runner
+        .withBean(CallHook.class, () -> hook)
+        .run(context -> {
+          KvClient client = context.getBean(KvClient.class);
+          client.close(); // The call then ends without a connection.
+          assertThatThrownBy(() -> client.get("a")).isInstanceOf(ClientClosedException.class);
+          assertThat(ended).containsExactly("Get");
+        });
   }
 
   @Test
