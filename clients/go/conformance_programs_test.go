@@ -65,6 +65,7 @@ func (r *caseRun) returnDuringARead(ctx context.Context, key, otherKey string) e
 	}
 	config := conformanceConfig(r.t)
 	config.DialOptions = []grpc.DialOption{grpc.WithChainUnaryInterceptor(holdReads)}
+	config.WithoutPipelining = true
 
 	finished := make(chan struct{})
 	err := newClient(r.t, config).Transact(ctx, func(t *kvstore.Transaction) error {

@@ -6,16 +6,28 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
 )
 
-// renewingConnection is a connection that is replaced when the client's certificate is renewed. Calls in flight stay on
-// the old connection, which closes after the last of them.
+// A connection without a response for this long is suspect once a call times out.
+const connectionSilenceMax = time.Second
+
+// renewingConnection is a connection that is replaced when the client's certificate is renewed, or when it seems dead.
+// Calls in flight stay on the old connection, which closes after the last of them.
 type renewingConnection struct {
 	security *security // nil without a directory
 	dial     func() (*grpc.ClientConn, error)
+
+	replacements atomic.Uint64 // how often current has changed
+	// The time of the last response, or else of the creation of current, in Unix nanoseconds. The wall clock includes the
+	// time for which the machine was suspended.
+	activeAt atomic.Int64
 
 	mutex    sync.Mutex // guards what follows
 	current  *grpc.ClientConn
@@ -32,7 +44,9 @@ func newRenewingConnection(security *security, dial func() (*grpc.ClientConn, er
 	}
 
 	calls := map[*grpc.ClientConn]int{first: 0}
-	return &renewingConnection{security: security, dial: dial, current: first, renewals: renewals, calls: calls}, nil
+	r := &renewingConnection{security: security, dial: dial, current: first, renewals: renewals, calls: calls}
+	r.markActive()
+	return r, nil
 }
 
 // Invoke implements [grpc.ClientConnInterface].
@@ -42,7 +56,12 @@ func (r *renewingConnection) Invoke(ctx context.Context, method string, request,
 		return err
 	}
 	defer r.release(connection)
-	return connection.Invoke(ctx, method, request, response, options...)
+
+	err = connection.Invoke(ctx, method, request, response, options...)
+	if code := status.Code(err); code != codes.DeadlineExceeded && code != codes.Canceled {
+		r.markActive()
+	}
+	return err
 }
 
 // NewStream implements [grpc.ClientConnInterface]. The caller must cancel ctx when the stream has ended.
@@ -54,7 +73,70 @@ func (r *renewingConnection) NewStream(
 		return nil, err
 	}
 	context.AfterFunc(ctx, func() { r.release(connection) })
-	return connection.NewStream(ctx, description, method, options...)
+
+	stream, err := connection.NewStream(ctx, description, method, options...)
+	if err != nil {
+		return nil, err
+	}
+	return monitoredStream{stream, r}, nil
+}
+
+// monitoredStream marks its connection as active with each response.
+type monitoredStream struct {
+	grpc.ClientStream
+	connection *renewingConnection
+}
+
+func (s monitoredStream) RecvMsg(message any) error {
+	err := s.ClientStream.RecvMsg(message)
+	if err == nil {
+		s.connection.markActive()
+	}
+	return err
+}
+
+func (r *renewingConnection) markActive() { r.activeAt.Store(time.Now().UnixNano()) }
+
+func (r *renewingConnection) isSilent() bool {
+	return time.Since(time.Unix(0, r.activeAt.Load())) >= connectionSilenceMax
+}
+
+// replaceIfSilent replaces an established connection that has had no recent response.
+func (r *renewingConnection) replaceIfSilent() {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if r.isSilent() && r.current.GetState() == connectivity.Ready && !r.closed {
+		_ = r.replace() // After an error, the old connection stays in use.
+	}
+}
+
+// replace requires the mutex. The new connection opens on first use.
+func (r *renewingConnection) replace() error {
+	next, err := r.dial()
+	if err != nil {
+		return err
+	}
+
+	previous := r.current
+	r.current, r.calls[next] = next, 0
+	r.replacements.Add(1)
+	r.markActive()
+	r.closeIfUnused(previous)
+	return nil
+}
+
+// replaceSilentConnections follows a timeout on a silent connection, which keepalives would need 40 s to close. Until then,
+// grpc would retain every request that it cannot write to a frozen node, and a connection that a gateway has forgotten would
+// fail every call. The gateway has then usually forgotten the client's other connections too.
+func (c *Client) replaceSilentConnections() {
+	for _, endpoint := range c.endpoints {
+		for _, connection := range endpoint.connections.all() {
+			connection.replaceIfSilent()
+		}
+	}
+	for _, member := range c.router.ringMembers() {
+		member.connection.replaceIfSilent()
+	}
 }
 
 // acquire counts a call on a connection with the current certificate.
@@ -64,13 +146,10 @@ func (r *renewingConnection) acquire() (*grpc.ClientConn, error) {
 	defer r.mutex.Unlock()
 
 	if renewals > r.renewals && !r.closed {
-		next, err := r.dial()
-		if err != nil {
+		if err := r.replace(); err != nil {
 			return nil, err
 		}
-		previous := r.current
-		r.current, r.renewals = next, renewals
-		r.closeIfUnused(previous)
+		r.renewals = renewals
 	}
 
 	r.calls[r.current]++

@@ -25,12 +25,14 @@ import (
 // A loopback server with scripted responses.
 type fake struct {
 	pb.UnimplementedKvServiceServer
+	pb.UnimplementedPipelineServiceServer
 	onGet     func(context.Context, *pb.GetRequest) (*pb.GetResponse, error)
 	onPut     func(context.Context, *pb.PutRequest) (*pb.PutResponse, error)
 	onTxn     func(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error)
 	onRange   func(*pb.RangeRequest) (*pb.RangeResponse, error)
 	onWatch   func(*pb.WatchRequest, grpc.ServerStreamingServer[pb.WatchResponse]) error
-	onSession func(grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error
+	onSession func(*fakeStream) error                                // serves ordered streams
+	onShared  func(*fakeStream) error                                // serves other streams; nil: UNIMPLEMENTED, so that calls are unary
 	onRing    func(context.Context) (*pb.GetRingResponse, error)     // nil: UNIMPLEMENTED
 	onRenew   func(context.Context) (*pb.RenewLeasesResponse, error) // nil: success
 	onCount   func(*pb.CountRequest) *pb.CountResponse
@@ -38,7 +40,7 @@ type fake struct {
 	history   pb.HistoryServiceServer
 	totals    pb.AggregationServiceServer
 
-	calls   atomic.Int32  // excludes GetRing calls
+	calls   atomic.Int32  // excludes GetRing calls and shared streams
 	rings   atomic.Int32  // GetRing calls
 	granted atomic.Uint64 // the last lease id
 	revoked atomic.Uint64 // the last revoked lease id
@@ -81,11 +83,6 @@ func (f *fake) Watch(request *pb.WatchRequest, stream grpc.ServerStreamingServer
 	return f.onWatch(request, stream)
 }
 
-func (f *fake) Session(stream grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]) error {
-	f.calls.Add(1)
-	return f.onSession(stream)
-}
-
 func (f *fake) Count(_ context.Context, request *pb.CountRequest) (*pb.CountResponse, error) {
 	return f.onCount(request), nil
 }
@@ -125,6 +122,7 @@ func (f *fake) serve(t *testing.T, listener net.Listener) *fake {
 	f.server = grpc.NewServer(f.options...)
 	f.health = health.NewServer()
 	pb.RegisterKvServiceServer(f.server, f)
+	pb.RegisterPipelineServiceServer(f.server, f)
 	if f.queries != nil {
 		pb.RegisterQueryServiceServer(f.server, f.queries)
 	}

@@ -52,9 +52,10 @@ func (c *Client) mayHedge(kind kind, request any) bool {
 	return kind == read
 }
 
-// hedged makes an attempt at node. If that node goes silent, it returns the final result of a duplicate instead.
+// hedged completes an attempt that began at node. If that node goes silent, it returns the final result of a duplicate instead.
 func hedged[A any](
-	ctx context.Context, c *Client, kind kind, node stubs, first *sent, attempt func(context.Context, stubs, *sent) (A, error),
+	ctx context.Context, c *Client, kind kind, node stubs, begun time.Time, first *sent,
+	complete func(context.Context) (A, error), duplicate func(context.Context, stubs) (A, error),
 ) (A, error) {
 	type result struct {
 		answer A
@@ -66,7 +67,7 @@ func hedged[A any](
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
-	timer := time.AfterFunc(probeDelay, func() {
+	timer := time.AfterFunc(probeDelay-time.Since(begun), func() {
 		for ; ctx.Err() == nil; sleep(ctx, probeDelay) {
 			substitute := c.substituteFor(ctx, node.connection)
 			if substitute == nil {
@@ -78,7 +79,7 @@ func hedged[A any](
 			if ctx.Err() != nil {
 				return
 			}
-			answer, err := attempt(ctx, *substitute, &sent{})
+			answer, err := duplicate(ctx, *substitute)
 			if err == nil || isFinal(c.failureOf(ctx, err, kind)) {
 				race.winner.Store(&result{answer, err})
 				cancel()
@@ -86,7 +87,7 @@ func hedged[A any](
 		}
 	})
 
-	answer, err := attempt(ctx, node, first)
+	answer, err := complete(ctx)
 	timer.Stop()
 	cancel()
 	if !race.isHedged.Load() {

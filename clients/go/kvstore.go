@@ -40,6 +40,8 @@ const (
 	keepAlive       = 20 * time.Second
 	// Shorter than the default deadline, so that an endpoint that drops packets leaves time to try the next one.
 	connectTimeout = 2 * time.Second
+	// With no other endpoint to try, giving up on a slow handshake would only restart it.
+	onlyEndpointConnectTimeout = 10 * time.Second
 	// A restarted server is reconnected within about this time. It is below unreachableMax, so that calls do not
 	// give up first.
 	reconnectDelayMax = 400 * time.Millisecond
@@ -64,13 +66,14 @@ type Config struct {
 	// Timeout applies to calls whose context has no deadline. 0 means 5 s.
 	Timeout time.Duration
 	// DialOptions are applied to every connection after the client's own options, for example to add credentials
-	// or interceptors. Interceptors see every attempt of a call.
+	// or interceptors. Small calls share a stream, so interceptors see that stream instead of its calls; see Hook.
 	DialOptions []grpc.DialOption
+	// Hook runs around each call, for example to record a span or a metric. It may be nil.
+	Hook CallHook
 	// WithoutRouting sends every call to an endpoint. By default, calls go directly to the replicas of their
 	// shard if the advertised addresses are reachable, with the same TLS settings as the endpoints.
 	WithoutRouting bool
-	// WithoutPipelining sends every call as its own RPC. By default, concurrent small calls share messages, unless
-	// DialOptions are set, because interceptors and stats handlers expect an RPC for each call.
+	// WithoutPipelining sends every call as its own RPC. By default, the small calls to a node share a stream.
 	WithoutPipelining bool
 }
 
@@ -81,9 +84,9 @@ type Client struct {
 	security  *security // nil: no directory
 	router    *router
 	hedger    hedger
-	pipelines bool // concurrent small calls share messages
-
-	smallCalls atomic.Int32 // the calls in flight that may share a message, whether they do or not
+	slots     slotPool
+	hook      CallHook // may be nil
+	pipelines bool     // small calls share a stream
 
 	preferred atomic.Uint32 // index of the endpoint that the next call goes to
 	closed    atomic.Bool
@@ -113,15 +116,16 @@ type stubs struct {
 	pb.HistoryServiceClient
 	pb.AggregationServiceClient
 	pb.PastStateServiceClient
-	pipeline   *autoPipeline
-	connection *renewingConnection // for unary calls; identifies the node
+	pb.PipelineServiceClient
+	multiplexer *multiplexer
+	connection  *renewingConnection // for unary calls and the multiplexer; identifies the node
 }
 
-func newStubs(connection grpc.ClientConnInterface, unary *renewingConnection, pipeline *autoPipeline) stubs {
+func newStubs(connection grpc.ClientConnInterface, unary *renewingConnection, multiplexer *multiplexer) stubs {
 	return stubs{
 		pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection),
 		pb.NewHistoryServiceClient(connection), pb.NewAggregationServiceClient(connection), pb.NewPastStateServiceClient(connection),
-		pipeline, unary,
+		pb.NewPipelineServiceClient(connection), multiplexer, unary,
 	}
 }
 
@@ -131,7 +135,7 @@ func New(config Config) (*Client, error) {
 		return nil, invalid(reasonInvalidOption, "the timeout is %v; it must be positive, or 0 for the default of %v", config.Timeout, defaultTimeout)
 	}
 	client := &Client{timeout: config.Timeout, random: random, sleep: sleep, silence: watchSilence, streamIdleTimeout: streamIdleTimeout}
-	client.pipelines = !config.WithoutPipelining && len(config.DialOptions) == 0
+	client.hook, client.pipelines = config.Hook, !config.WithoutPipelining
 	client.life, client.end = context.WithCancel(context.Background())
 	if client.timeout == 0 {
 		client.timeout = defaultTimeout
@@ -141,6 +145,10 @@ func New(config Config) (*Client, error) {
 		return nil, err
 	}
 	addresses := endpointsOf(config, client.security != nil)
+	connectLimit := connectTimeout
+	if len(addresses) == 1 {
+		connectLimit = onlyEndpointConnectTimeout
+	}
 	for _, address := range addresses {
 		if client.security != nil && !isPrivate(address) {
 			_ = client.Close()
@@ -148,16 +156,16 @@ func New(config Config) (*Client, error) {
 				"the client has the security directory %s, but its requests would be sent unencrypted to %s; use https://%s",
 				client.security.directory, address, strings.TrimPrefix(address, plainScheme))
 		}
-		connection, err := dial(address, client.security, config.DialOptions)
+		connection, err := dial(address, client.security, connectLimit, config.DialOptions)
 		if err != nil {
 			_ = client.Close()
 			return nil, err
 		}
 		pool := &connectionPool{unary: connection, dial: func() (*renewingConnection, error) {
 			idle := []grpc.DialOption{grpc.WithIdleTimeout(client.streamIdleTimeout)}
-			return dial(address, client.security, append(idle, config.DialOptions...))
+			return dial(address, client.security, connectLimit, append(idle, config.DialOptions...))
 		}}
-		client.endpoints = append(client.endpoints, endpoint{pool, newStubs(pool, connection, newAutoPipeline(client, connection))})
+		client.endpoints = append(client.endpoints, endpoint{pool, newStubs(pool, connection, newMultiplexer(client, connection))})
 	}
 	client.router = newRouter(client, config, addresses)
 	return client, nil
@@ -193,7 +201,7 @@ func endpointsOf(config Config, secured bool) []string {
 	return endpoints
 }
 
-func dial(address string, security *security, extra []grpc.DialOption) (*renewingConnection, error) {
+func dial(address string, security *security, connectLimit time.Duration, extra []grpc.DialOption) (*renewingConnection, error) {
 	target, transport := strings.TrimPrefix(address, plainScheme), insecure.NewCredentials()
 	if rest, found := strings.CutPrefix(address, secureScheme); found {
 		target, transport = rest, newHandshaker(security)
@@ -214,7 +222,7 @@ func dial(address string, security *security, extra []grpc.DialOption) (*renewin
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepAlive, Timeout: keepAlive, PermitWithoutStream: true}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: waitFirst, Multiplier: 2, Jitter: 0.2, MaxDelay: reconnectDelayMax},
-			MinConnectTimeout: connectTimeout,
+			MinConnectTimeout: connectLimit,
 		}),
 		grpc.WithStaticStreamWindowSize(streamWindowBytes),
 		grpc.WithStaticConnWindowSize(connectionWindowBytes),

@@ -136,47 +136,31 @@ func convertIDs[To, From ~uint64](ids []From) (converted []To) {
 	return converted
 }
 
-var grantLeaseMethod = method[*pb.GrantLeaseRequest, *pb.GrantLeaseResponse, LeaseID]{
-	kind:  write,
-	unary: stubs.GrantLease,
-	wrap: func(request *pb.GrantLeaseRequest) *pb.SessionRequest {
-		return &pb.SessionRequest{Operation: &pb.SessionRequest_GrantLease{GrantLease: request}}
-	},
-	unwrap: (*pb.SessionResponse).GetGrantLease,
+var grantLeaseMethod = method[*pb.GrantLeaseRequest, pb.GrantLeaseResponse, LeaseID]{
+	kind:   write,
+	unary:  stubs.GrantLease,
 	result: func(answer *pb.GrantLeaseResponse, err error) (LeaseID, error) { return LeaseID(answer.GetId()), err },
 }
 
-var renewLeasesMethod = method[*pb.RenewLeasesRequest, *pb.RenewLeasesResponse, []LeaseID]{
+var renewLeasesMethod = method[*pb.RenewLeasesRequest, pb.RenewLeasesResponse, []LeaseID]{
 	kind:  write,
 	unary: stubs.RenewLeases,
-	wrap: func(request *pb.RenewLeasesRequest) *pb.SessionRequest {
-		return &pb.SessionRequest{Operation: &pb.SessionRequest_RenewLeases{RenewLeases: request}}
-	},
-	unwrap: (*pb.SessionResponse).GetRenewLeases,
 	result: func(answer *pb.RenewLeasesResponse, err error) ([]LeaseID, error) {
 		return convertIDs[LeaseID](answer.GetEnded()), err
 	},
 }
 
-var revokeLeaseMethod = method[*pb.RevokeLeaseRequest, *pb.RevokeLeaseResponse, bool]{
-	kind:  write,
-	unary: stubs.RevokeLease,
-	wrap: func(request *pb.RevokeLeaseRequest) *pb.SessionRequest {
-		return &pb.SessionRequest{Operation: &pb.SessionRequest_RevokeLease{RevokeLease: request}}
-	},
-	unwrap: (*pb.SessionResponse).GetRevokeLease,
+var revokeLeaseMethod = method[*pb.RevokeLeaseRequest, pb.RevokeLeaseResponse, bool]{
+	kind:   write,
+	unary:  stubs.RevokeLease,
 	result: func(answer *pb.RevokeLeaseResponse, err error) (bool, error) { return answer.GetRevoked(), err },
 }
 
 // getLeaseMethod takes the id because the response does not repeat it.
-func getLeaseMethod(id LeaseID) *method[*pb.GetLeaseRequest, *pb.GetLeaseResponse, *LeaseInfo] {
-	return &method[*pb.GetLeaseRequest, *pb.GetLeaseResponse, *LeaseInfo]{
+func getLeaseMethod(id LeaseID) *method[*pb.GetLeaseRequest, pb.GetLeaseResponse, *LeaseInfo] {
+	return &method[*pb.GetLeaseRequest, pb.GetLeaseResponse, *LeaseInfo]{
 		kind:  read,
 		unary: stubs.GetLease,
-		wrap: func(request *pb.GetLeaseRequest) *pb.SessionRequest {
-			return &pb.SessionRequest{Operation: &pb.SessionRequest_GetLease{GetLease: request}}
-		},
-		unwrap: (*pb.SessionResponse).GetGetLease,
 		result: func(answer *pb.GetLeaseResponse, err error) (*LeaseInfo, error) {
 			if errors.Is(err, ErrLeaseNotFound) {
 				return nil, nil

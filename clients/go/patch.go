@@ -91,12 +91,8 @@ func (p Patch) check() error {
 	return cmp.Or(p.err, checkText(reasonInvalidPatch, "the patch", p.text))
 }
 
-var patchMethod = method[*pb.PatchRequest, *pb.PatchResponse, uint64]{
-	kind:  write,
-	unary: stubs.Patch,
-	wrap: func(request *pb.PatchRequest) *pb.SessionRequest {
-		return &pb.SessionRequest{Operation: &pb.SessionRequest_Patch{Patch: request}}
-	},
-	unwrap: (*pb.SessionResponse).GetPatch,
+var patchMethod = method[*pb.PatchRequest, pb.PatchResponse, uint64]{
+	kind:   write,
+	unary:  stubs.Patch,
 	result: func(answer *pb.PatchResponse, err error) (uint64, error) { return answer.GetVersion(), err },
 }

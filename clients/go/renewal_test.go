@@ -6,8 +6,6 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
-
-	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
 // The node rejects the second certificate, which makes the change visible.
@@ -18,9 +16,7 @@ func TestCallsAndSessionsFollowACompleteValidPair(t *testing.T) {
 
 	server := answering("well")
 	server.options = append(server.options, serverTLS(t, trusted, true))
-	server.onSession = serveSession(func(request *pb.SessionRequest) *pb.SessionResponse {
-		return &pb.SessionResponse{Id: request.GetId(), Result: &pb.SessionResponse_Put{Put: &pb.PutResponse{Version: 1}}}
-	})
+	server.onSession, server.onShared = serveCalls(echo), serveCalls(echo)
 	server.start(t)
 
 	original := map[string]string{
@@ -53,10 +49,10 @@ func TestCallsAndSessionsFollowACompleteValidPair(t *testing.T) {
 		fill(t, directory, step.files)
 		client.security.currentConfig()
 
-		_, unary := client.Get(ctx, "a")
+		_, shared := client.Get(ctx, "a")
 		_, pipelined := session.Put(ctx, "a", 1).Wait(ctx)
-		if (unary == nil) != step.accepted || (pipelined == nil) != step.accepted {
-			t.Errorf("with %s, the call returned %v, and the session %v", step.name, unary, pipelined)
+		if (shared == nil) != step.accepted || (pipelined == nil) != step.accepted {
+			t.Errorf("with %s, the call returned %v, and the session %v", step.name, shared, pipelined)
 		}
 	}
 }

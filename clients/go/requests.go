@@ -2,13 +2,11 @@ package kvstore
 
 import (
 	"cmp"
-	"crypto/rand"
-	"encoding/hex"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Builds the requests for single operations, shared by unary calls and sessions.
+// Builds the requests for single operations, shared by clients and sessions.
 
 func putJSON(key string, value any, given []Option) (*pb.PutRequest, error) {
 	o, err := single(callPut, key, given)
@@ -91,20 +89,17 @@ func single(call calls, key string, given []Option) (options, error) {
 	return o, cmp.Or(err, checkReadOf(key, o.unchanged))
 }
 
-// checked validates an operation's options and ensures that a write has a request id.
+// checked validates an operation's options, and generates a write's request id. Puts and deletes get theirs from the
+// slotPool when they are sent.
 func checked(call calls, given []Option) (options, error) {
 	o, err := collect(call, given)
-	if err != nil || call&writes == 0 {
+	switch {
+	case err != nil || call&writes == 0:
 		return o, err
-	}
-	if o.requestID == nil {
+	case o.requestID != nil:
+		return o, checkText(reasonInvalidRequestID, "the request id", *o.requestID)
+	case call != callPut && call != callDelete:
 		o.requestID = new(newRequestID())
 	}
-	return o, checkText(reasonInvalidRequestID, "the request id", *o.requestID)
-}
-
-func newRequestID() string {
-	var id [16]byte
-	rand.Read(id[:])
-	return hex.EncodeToString(id[:])
+	return o, nil
 }

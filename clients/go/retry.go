@@ -4,9 +4,7 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 )
 
 const (
@@ -25,44 +23,6 @@ const (
 	read  kind = false
 	write kind = true
 )
-
-// invoke makes one unary call, with its deadline and retries.
-func invoke[Q, A any](
-	ctx context.Context, c *Client, kind kind, request Q,
-	method func(stubs, context.Context, Q, ...grpc.CallOption) (A, error),
-) (A, error) {
-	ctx, cancel := deadline(ctx, c.timeout)
-	defer cancel()
-	until, _ := ctx.Deadline()
-	var answer A
-	policy := policyOf(request)
-	if c.router != nil && policy == toLeaderUnlessBusy {
-		c.router.writes.Add(1)
-		defer c.router.writes.Add(-1)
-	}
-	route := c.router.route(request, policy)
-	attempt := func(ctx context.Context, service stubs, sent *sent) (A, error) {
-		return attemptCall(ctx, service.pipeline, request, sent, func() (A, metadata.MD, error) {
-			var head, trailer metadata.MD
-			answer, err := method(service, sent.note(c.router.outgoing(ctx)), request, grpc.Header(&head), grpc.Trailer(&trailer))
-			c.router.heard(head, trailer)
-			return answer, head, err
-		})
-	}
-	err := c.retry(ctx, until, kind, route, func(ctx context.Context, service stubs, sent *sent) (err error) {
-		if c.mayHedge(kind, request) {
-			answer, err = hedged(ctx, c, kind, service, sent, attempt)
-		} else {
-			answer, err = attempt(ctx, service, sent)
-		}
-		return err
-	})
-	if err != nil {
-		var none A
-		return none, err
-	}
-	return answer, nil
-}
 
 // deadline applies the timeout if ctx has no deadline.
 func deadline(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
@@ -86,36 +46,41 @@ func (c *Client) endpoint() place {
 }
 
 // retry makes attempts until one succeeds, the error is not retryable, or time runs out. The first attempts
-// follow the route, and later attempts go to the endpoints. The error is an *Error.
-func (c *Client) retry(
-	ctx context.Context, until time.Time, kind kind, route route, attempt func(context.Context, stubs, *sent) error,
-) error {
+// follow the route, and later attempts go to the endpoints. Each attempt must end by the deadline that it receives. The
+// error is an *Error.
+func (c *Client) retry(ctx context.Context, until time.Time, kind kind, route route, attempt func(time.Time, stubs) (sent, error)) error {
 	if err := c.mayBegin(ctx); err != nil {
 		return err
 	}
 	for attempts := c.attempts(until); ; {
-		at, limited, cancel := c.endpoint(), ctx, func() {}
+		at, limit := c.endpoint(), until
 		follower := route.follower
 		if follower != nil {
 			at, route.follower = place{member: follower, service: follower.service}, nil
 			// Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
-			limited, cancel = context.WithTimeout(ctx, time.Until(until)/2)
+			limit = attempts.begun.Add(until.Sub(attempts.begun) / 2)
 		} else if leader := route.leader; leader != nil {
 			at, route.leader = place{member: leader, service: leader.service}, nil
 		}
-		var sent sent
-		err := attempt(limited, at.service, &sent)
-		cancel()
+		sent, err := attempt(limit, at.service)
 		if err == nil {
 			return nil
 		}
+
 		if sent.isHedged && kind == write {
 			attempts.unknown = c.failureOf(context.Background(), errStalled, write)
 		}
-		failure := c.failureAt(ctx, err, kind, &sent)
+		// Only failed attempts pay for a context with the deadline.
+		bounded, cancel := context.WithDeadline(ctx, until)
+		failure := c.failureAt(bounded, err, kind, &sent)
 		if follower != nil && failure.Code == codes.DeadlineExceeded && !failure.unknown && failure.cause == nil {
 			c.failedAt(at, failure)
-		} else if err := attempts.failed(ctx, at, failure); err != nil {
+			err = nil
+		} else {
+			err = attempts.failed(bounded, at, failure)
+		}
+		cancel()
+		if err != nil {
 			return err
 		}
 	}
@@ -153,6 +118,9 @@ func (c *Client) attempts(until time.Time) *attempts {
 func (c *Client) failedAt(at place, failure *Error) {
 	if !failure.retryable() && failure.Code != codes.DeadlineExceeded {
 		return
+	}
+	if failure.Code == codes.DeadlineExceeded && failure.Reason == "" && at.service.connection.isSilent() {
+		c.replaceSilentConnections()
 	}
 	if at.member == nil {
 		c.preferred.CompareAndSwap(at.endpoint, (at.endpoint+1)%uint32(len(c.endpoints)))

@@ -40,6 +40,7 @@ var (
 	overloaded      = refusal(codes.ResourceExhausted, "OVERLOADED")
 	outcomeUnknown  = refusal(codes.DeadlineExceeded, "OUTCOME_UNKNOWN")
 	mismatch        = refusal(codes.Aborted, "VERSION_MISMATCH")
+	keyNotFound     = refusal(codes.NotFound, "KEY_NOT_FOUND")
 )
 
 func TestWritesAreRetriedWithTheSameRequestID(t *testing.T) {
@@ -290,7 +291,9 @@ func idsOf(t *testing.T, answers ...error) (*Client, *[]string) {
 		return answers[len(*ids)-1]
 	}
 	interceptor := grpc.WithChainUnaryInterceptor(answer)
-	client, _ := connect(t, Config{Endpoints: []string{"h:1"}, WithoutRouting: true, DialOptions: []grpc.DialOption{interceptor}})
+	client, _ := connect(t, Config{
+		Endpoints: []string{unusedAddress(t)}, WithoutRouting: true, WithoutPipelining: true, DialOptions: []grpc.DialOption{interceptor},
+	})
 	return client, ids
 }
 
@@ -357,7 +360,7 @@ func TestAnUnknownOutcomeTellsOfTheAttemptThatLeftItSoAndOfTheLast(t *testing.T)
 	}
 }
 
-func TestInterceptorsSeeEveryAttempt(t *testing.T) {
+func TestInterceptorsSeeEveryUnaryAttempt(t *testing.T) {
 	seen := 0
 	count := func(ctx context.Context, method string, request, reply any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 		if method == pb.KvService_Put_FullMethodName { // the ring is fetched in the background

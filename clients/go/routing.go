@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -136,7 +137,7 @@ func anyReplica(ring *ring, addresses []string) *member {
 		if replica == nil {
 			continue
 		}
-		if replica.service.pipeline.isGathering() {
+		if replica.service.multiplexer.isGathering() {
 			return replica
 		}
 		healthy = append(healthy, replica)
@@ -183,6 +184,13 @@ func (r *router) heard(parts ...metadata.MD) {
 				r.wanted.Store(true)
 			}
 		}
+	}
+}
+
+// observeEpoch takes the ring epoch in a message of a stream, where 0 means that the epoch is unchanged.
+func (r *router) observeEpoch(epoch uint64) {
+	if epoch != 0 {
+		r.heard(metadata.Pairs(epochKey, strconv.FormatUint(epoch, 10)))
 	}
 }
 
@@ -291,20 +299,20 @@ func (r *router) open(address string) *member {
 		return nil
 	}
 	opened := &member{}
-	var pipeline *autoPipeline
+	var multiplexer *multiplexer
 	for _, endpoint := range r.client.endpoints {
 		if endpoint.connections.unary.Target() == targetOf(address) {
-			opened.connection, opened.shared, pipeline = endpoint.connections.unary, true, endpoint.service.pipeline
+			opened.connection, opened.shared, multiplexer = endpoint.connections.unary, true, endpoint.service.multiplexer
 		}
 	}
 	if !opened.shared {
-		connection, err := dial(r.scheme+address, r.client.security, r.options)
+		connection, err := dial(r.scheme+address, r.client.security, connectTimeout, r.options)
 		if err != nil {
 			return nil
 		}
-		opened.connection, pipeline = connection, newAutoPipeline(r.client, connection)
+		opened.connection, multiplexer = connection, newMultiplexer(r.client, connection)
 	}
-	opened.service = newStubs(opened.connection, opened.connection, pipeline)
+	opened.service = newStubs(opened.connection, opened.connection, multiplexer)
 	r.members[address] = opened
 	return opened
 }

@@ -42,9 +42,10 @@ var comment = regexp.MustCompile(`(?m)(^|\s)#.*`)
 type security struct {
 	directory string
 
-	mutex  sync.Mutex // guards what follows
-	token  string
-	readAt time.Time
+	mutex        sync.Mutex // guards what follows
+	token        string
+	readAt       time.Time
+	tokenChanges uint64
 
 	config       *tls.Config
 	configReadAt time.Time
@@ -83,13 +84,32 @@ func (s *security) currentToken() string {
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	if time.Since(s.readAt) >= tokenKept {
-		s.readAt = time.Now()
-		if token, err := s.readToken(); err == nil && token != "" {
-			s.token = token
-		}
-	}
+	s.refreshToken()
 	return s.token
+}
+
+// refreshToken reads the token again if it is due. The caller must hold the mutex.
+func (s *security) refreshToken() {
+	if time.Since(s.readAt) < tokenKept {
+		return
+	}
+	s.readAt = time.Now()
+	if token, err := s.readToken(); err == nil && token != "" && token != s.token {
+		s.token = token
+		s.tokenChanges++
+	}
+}
+
+// credentialVersion returns how often the token or the certificate has changed.
+func (s *security) credentialVersion() uint64 {
+	if s == nil {
+		return 0
+	}
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	s.refreshToken()
+	s.refreshConfig()
+	return s.tokenChanges + s.renewals
 }
 
 // currentConfig returns the TLS configuration for a new connection.
@@ -110,10 +130,15 @@ func (s *security) renewalCount() uint64 {
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+	s.refreshConfig()
+	return s.renewals
+}
+
+// refreshConfig reads the certificates again if they are due. The caller must hold the mutex.
+func (s *security) refreshConfig() {
 	if time.Since(s.configReadAt) >= certificateKept {
 		s.reloadConfig()
 	}
-	return s.renewals
 }
 
 // reloadConfig adopts the current files if they are valid. The caller must hold the mutex.

@@ -3,20 +3,18 @@ package kvstore
 import (
 	"context"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-
-	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // In measurements, a larger window did not increase throughput.
 const defaultWindow = 512
 
-// Session pipelines operations over one stream, which costs much less per operation than unary calls. Each
-// operation is sent immediately, and responses may arrive in any order. Operations on the same key take
-// effect in the order they were started.
+// Session sends operations on a stream of its own, without waiting for earlier responses, which may arrive in any
+// order. Operations on the same key take effect in the order they were started.
 //
 // A failed operation does not affect the others. Nothing is retried, because retries would break the
 // ordering. If the stream breaks, all pending operations fail: reads as unavailable, and writes with
@@ -26,10 +24,9 @@ const defaultWindow = 512
 type Session struct {
 	client   *Client
 	lifetime context.Context
-	timeout  time.Duration
 
 	starting chan struct{} // a lock that is held while an operation starts, which may replace current
-	current  atomic.Pointer[pipeline]
+	current  atomic.Pointer[sessionStream]
 	closed   atomic.Bool
 }
 
@@ -40,12 +37,12 @@ func (c *Client) Session(ctx context.Context, given ...Option) (*Session, error)
 	if err != nil {
 		return nil, err
 	}
-	first, err := c.openPipeline(ctx, context.Background(), o.window)
+	first, err := c.openSessionStream(ctx, context.Background(), o.window)
 	if err != nil {
 		return nil, err
 	}
 
-	session := &Session{client: c, lifetime: ctx, timeout: c.timeout, starting: make(chan struct{}, 1)}
+	session := &Session{client: c, lifetime: ctx, starting: make(chan struct{}, 1)}
 	session.current.Store(first)
 	return session, nil
 }
@@ -57,18 +54,27 @@ func (s *Session) Close() error {
 	return s.current.Load().close()
 }
 
-// start sends an operation, unless err is set. It blocks while the window is full or the stream is being replaced.
-func (s *Session) start(ctx context.Context, kind kind, request *pb.SessionRequest, err error) *operation {
-	if err == nil && s.client.security != nil {
+// start queues an operation. It blocks while the window is full or the stream is being replaced.
+func (s *Session) start(ctx context.Context, started *operation, request proto.Message, trace TraceContext) error {
+	encoded, err := proto.Marshal(request)
+	if err != nil {
+		return invalid(reasonInvalidRequest, "the request cannot be encoded: %v", err)
+	}
+	headers, _ := metadata.FromOutgoingContext(ctx)
+	started.encodedCall = encodedCall{methodOf(request), encoded, trace.orFrom(headers)}
+
+	if s.client.security != nil {
 		select {
 		case s.starting <- struct{}{}:
 			defer func() { <-s.starting }()
-			err = s.renew(ctx)
 		case <-ctx.Done():
-			err = notSent(endOf(ctx))
+			return notSent(endOf(ctx))
+		}
+		if err := s.renew(ctx); err != nil {
+			return err
 		}
 	}
-	return s.current.Load().start(ctx, kind, request, err)
+	return s.current.Load().start(ctx, started)
 }
 
 // renew moves to a new stream if the client's certificate was renewed, because the node ends a stream when its
@@ -79,12 +85,12 @@ func (s *Session) renew(ctx context.Context) error {
 		return nil
 	}
 
-	ctx, cancel := deadline(ctx, s.timeout)
+	ctx, cancel := deadline(ctx, s.client.timeout)
 	defer cancel()
 	if err := previous.drain(ctx); err != nil {
 		return err
 	}
-	next, err := s.client.openPipeline(s.lifetime, ctx, cap(previous.window))
+	next, err := s.client.openSessionStream(s.lifetime, ctx, cap(previous.window))
 	if err != nil {
 		return err
 	}
@@ -100,33 +106,38 @@ func (s *Session) renew(ctx context.Context) error {
 
 // Pending is the future result of a session operation.
 type Pending[R any] struct {
-	operation *operation
-	timeout   time.Duration
-	result    func(*pb.SessionResponse, error) (R, error)
+	stream *sessionStream // nil if the operation was not sent
+	kind   kind
+
+	done   chan struct{} // closed when the following fields are set
+	result R
+	err    error
 }
 
 // Done returns a channel that is closed when the result is available.
-func (p *Pending[R]) Done() <-chan struct{} { return p.operation.done }
+func (p *Pending[R]) Done() <-chan struct{} { return p.done }
 
 // Wait blocks until the result is available. If ctx has no deadline, it waits at most [Config.Timeout].
 // Giving up leaves a write's outcome unknown, but does not affect the session. Wait may be called again.
 func (p *Pending[R]) Wait(ctx context.Context) (R, error) {
 	select {
-	case <-p.operation.done:
-		return p.result(p.operation.answer, p.operation.err)
+	case <-p.done:
+		return p.result, p.err
 	default:
 	}
-	ctx, cancel := deadline(ctx, p.timeout)
+
+	ctx, cancel := deadline(ctx, p.stream.client.timeout)
 	defer cancel()
 	select {
-	case <-p.operation.done:
-		return p.result(p.operation.answer, p.operation.err)
+	case <-p.done:
+		return p.result, p.err
 	case <-ctx.Done():
-		failure := fromStatus(status.New(codes.Canceled, "no response yet"), p.operation.kind)
+		failure := fromStatus(status.New(codes.Canceled, "no response yet"), p.kind)
 		failure.endedBy(endOf(ctx))
 		if failure.Code == codes.DeadlineExceeded {
-			p.operation.pipeline.timedOut()
+			p.stream.timedOut()
 		}
-		return p.result(nil, failure)
+		var none R
+		return none, failure
 	}
 }

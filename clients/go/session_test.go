@@ -4,61 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
-
-type sessionServer = grpc.BidiStreamingServer[pb.SessionRequest, pb.SessionResponse]
-
-// serveSession responds to each operation individually, and sends the response headers immediately, as the server does.
-func serveSession(answer func(*pb.SessionRequest) *pb.SessionResponse) func(sessionServer) error {
-	return func(stream sessionServer) error {
-		_ = stream.SendHeader(nil)
-		for {
-			request, err := stream.Recv()
-			if errors.Is(err, io.EOF) {
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-			if err := stream.Send(answer(request)); err != nil {
-				return err
-			}
-		}
-	}
-}
-
-func echo(request *pb.SessionRequest) *pb.SessionResponse {
-	answer := &pb.SessionResponse{Id: request.GetId()}
-	switch operation := request.GetOperation().(type) {
-	case *pb.SessionRequest_Get:
-		answer.Result = &pb.SessionResponse_Get{Get: &pb.GetResponse{Key: operation.Get.GetKey(), Content: &pb.GetResponse_Value{Value: "1"}}}
-	case *pb.SessionRequest_Put:
-		answer.Result = &pb.SessionResponse_Put{Put: &pb.PutResponse{Version: request.GetId()}}
-	case *pb.SessionRequest_Delete:
-		answer.Result = &pb.SessionResponse_Delete{Delete: &pb.DeleteResponse{Deleted: true}}
-	case *pb.SessionRequest_BatchPut:
-		answer.Result = &pb.SessionResponse_BatchPut{BatchPut: &pb.BatchPutResponse{Count: uint32(len(operation.BatchPut.GetEntries()))}}
-	case *pb.SessionRequest_BatchGet:
-		answer.Result = &pb.SessionResponse_BatchGet{BatchGet: &pb.BatchGetResponse{Items: []*pb.Item{item("a")}}}
-	}
-	return answer
-}
-
-func refusedAnswer(request *pb.SessionRequest, err error) *pb.SessionResponse {
-	return &pb.SessionResponse{Id: request.GetId(), Result: &pb.SessionResponse_Status{Status: status.Convert(err).Proto()}}
-}
 
 func openSession(t *testing.T, server *fake, options ...Option) *Session {
 	t.Helper()
@@ -72,7 +27,7 @@ func openSession(t *testing.T, server *fake, options ...Option) *Session {
 }
 
 func TestASessionDoesEveryOperation(t *testing.T) {
-	session := openSession(t, &fake{onSession: serveSession(echo)})
+	session := openSession(t, &fake{onSession: serveCalls(echo)})
 	ctx := context.Background()
 	put, text, raw := session.Put(ctx, "a", 1), session.PutText(ctx, "a", "1"), session.PutRaw(ctx, "a", []byte{1})
 	get, remove := session.Get(ctx, "a"), session.Delete(ctx, "a")
@@ -105,9 +60,9 @@ func TestASessionDoesEveryOperation(t *testing.T) {
 
 func TestAnswersMayComeInAnyOrder(t *testing.T) {
 	const operations = 10
-	server := &fake{onSession: func(stream sessionServer) error {
+	server := &fake{onSession: func(stream *fakeStream) error {
 		_ = stream.SendHeader(nil)
-		var requests []*pb.SessionRequest
+		var requests []*fakeCall
 		for range operations {
 			request, err := stream.Recv()
 			if err != nil {
@@ -137,8 +92,8 @@ func TestAnswersMayComeInAnyOrder(t *testing.T) {
 
 func TestOperationsAreSentInTheOrderInWhichTheyWereStarted(t *testing.T) {
 	var keys []string
-	session := openSession(t, &fake{onSession: serveSession(func(request *pb.SessionRequest) *pb.SessionResponse {
-		keys = append(keys, request.GetPut().GetKey())
+	session := openSession(t, &fake{onSession: serveCalls(func(request *fakeCall) *pb.PipelinedResult {
+		keys = append(keys, request.key())
 		return echo(request)
 	})}, WithWindow(3))
 	want := []string{}
@@ -154,7 +109,7 @@ func TestOperationsAreSentInTheOrderInWhichTheyWereStarted(t *testing.T) {
 func TestTheWindowHoldsTheSenderBack(t *testing.T) {
 	var received atomic.Int32
 	release := make(chan struct{})
-	session := openSession(t, &fake{onSession: func(stream sessionServer) error {
+	session := openSession(t, &fake{onSession: func(stream *fakeStream) error {
 		_ = stream.SendHeader(nil)
 		answers := sync.Mutex{}
 		for {
@@ -191,14 +146,14 @@ func TestTheWindowHoldsTheSenderBack(t *testing.T) {
 }
 
 func TestAFailedOperationFailsAlone(t *testing.T) {
-	session := openSession(t, &fake{onSession: serveSession(func(request *pb.SessionRequest) *pb.SessionResponse {
-		switch request.GetGet().GetKey() + request.GetPut().GetKey() {
+	session := openSession(t, &fake{onSession: serveCalls(func(request *fakeCall) *pb.PipelinedResult {
+		switch request.key() {
 		case "missing":
-			return refusedAnswer(request, refusal(codes.NotFound, "KEY_NOT_FOUND"))
+			return failedResult(request, refusal(codes.NotFound, "KEY_NOT_FOUND"))
 		case "mismatch":
-			return refusedAnswer(request, mismatch)
+			return failedResult(request, mismatch)
 		case "unknown":
-			return refusedAnswer(request, outcomeUnknown)
+			return failedResult(request, outcomeUnknown)
 		}
 		return echo(request)
 	})})
@@ -224,9 +179,9 @@ func TestAFailedOperationFailsAlone(t *testing.T) {
 
 func TestAnUnknownOutcomeInASessionIsReportedAndNotRetriedAndItsRequestIDRepeatsIt(t *testing.T) {
 	var ids []string
-	session := openSession(t, &fake{onSession: serveSession(func(request *pb.SessionRequest) *pb.SessionResponse {
-		if ids = append(ids, request.GetPut().GetRequestId()); len(ids) == 1 {
-			return refusedAnswer(request, outcomeUnknown)
+	session := openSession(t, &fake{onSession: serveCalls(func(request *fakeCall) *pb.PipelinedResult {
+		if ids = append(ids, request.requestID()); len(ids) == 1 {
+			return failedResult(request, outcomeUnknown)
 		}
 		return echo(request)
 	})})
@@ -245,8 +200,8 @@ func TestAnUnknownOutcomeInASessionIsReportedAndNotRetriedAndItsRequestIDRepeats
 }
 
 // breakAfter receives a number of operations and closes the stream without responding.
-func breakAfter(operations int, err error) func(sessionServer) error {
-	return func(stream sessionServer) error {
+func breakAfter(operations int, err error) func(*fakeStream) error {
+	return func(stream *fakeStream) error {
 		_ = stream.SendHeader(nil)
 		for range operations {
 			if _, err := stream.Recv(); err != nil {
@@ -282,7 +237,7 @@ func TestABrokenStreamFailsWhatHasNoAnswer(t *testing.T) {
 }
 
 func TestAnAnswerToNothingEndsTheSession(t *testing.T) {
-	session := openSession(t, &fake{onSession: serveSession(func(*pb.SessionRequest) *pb.SessionResponse { return &pb.SessionResponse{Id: 99} })})
+	session := openSession(t, &fake{onSession: serveCalls(func(*fakeCall) *pb.PipelinedResult { return &pb.PipelinedResult{Index: 99} })})
 	_, err := session.Put(context.Background(), "a", 1).Wait(context.Background())
 	mustBe(t, err, ErrOutcomeUnknown)
 	if err := session.Close(); err == nil {
@@ -291,7 +246,7 @@ func TestAnAnswerToNothingEndsTheSession(t *testing.T) {
 }
 
 func TestCloseWaitsForTheAnswersAndTakesNoMore(t *testing.T) {
-	session := openSession(t, &fake{onSession: serveSession(echo)})
+	session := openSession(t, &fake{onSession: serveCalls(echo)})
 	var pending []*Pending[uint64]
 	for i := range 200 {
 		pending = append(pending, session.Put(context.Background(), "a", i))
@@ -318,7 +273,7 @@ func TestCloseWaitsForTheAnswersAndTakesNoMore(t *testing.T) {
 
 func TestGivingUpAnAnswerLeavesTheSession(t *testing.T) {
 	release := make(chan struct{})
-	session := openSession(t, &fake{onSession: serveSession(func(request *pb.SessionRequest) *pb.SessionResponse {
+	session := openSession(t, &fake{onSession: serveCalls(func(request *fakeCall) *pb.PipelinedResult {
 		<-release
 		return echo(request)
 	})})
@@ -336,8 +291,8 @@ func TestGivingUpAnAnswerLeavesTheSession(t *testing.T) {
 }
 
 func TestOpeningASessionFailsOver(t *testing.T) {
-	sick := (&fake{onSession: func(sessionServer) error { return noLeader }}).start(t)
-	well := (&fake{onSession: serveSession(echo)}).start(t)
+	sick := (&fake{onSession: func(*fakeStream) error { return noLeader }}).start(t)
+	well := (&fake{onSession: serveCalls(echo)}).start(t)
 	client, _ := connect(t, Config{Endpoints: []string{unusedAddress(t)}}, sick, well)
 	session, err := client.Session(context.Background())
 	if err != nil {
@@ -365,14 +320,7 @@ func TestASessionEndsWithItsContext(t *testing.T) {
 }
 
 func TestASessionServesManyGoroutines(t *testing.T) {
-	last := uint64(0)
-	session := openSession(t, &fake{onSession: serveSession(func(request *pb.SessionRequest) *pb.SessionResponse {
-		if request.GetId() != last+1 {
-			t.Errorf("the operation %d came after %d", request.GetId(), last)
-		}
-		last = request.GetId()
-		return echo(request)
-	})}, WithWindow(16))
+	session := openSession(t, &fake{onSession: serveCalls(echo)}, WithWindow(16))
 	var group sync.WaitGroup
 	for worker := range 8 {
 		group.Go(func() {

@@ -140,17 +140,25 @@ func (p *connectionPool) cancelIfFull(connection *streamConnection, returned <-c
 	}
 }
 
-// close closes all connections, which ends their calls and streams.
-func (p *connectionPool) close() error {
+// all returns the pool's connections.
+func (p *connectionPool) all() []*renewingConnection {
 	p.mutex.Lock()
+	defer p.mutex.Unlock()
 	connections := []*renewingConnection{p.unary}
 	for _, connection := range p.streaming {
 		connections = append(connections, connection.renewingConnection)
 	}
-	p.streaming, p.closed = nil, true
+	return connections
+}
+
+// close closes all connections, which ends their calls and streams.
+func (p *connectionPool) close() error {
+	p.mutex.Lock()
+	p.closed = true
 	p.mutex.Unlock()
+
 	var failures []error
-	for _, connection := range connections {
+	for _, connection := range p.all() {
 		failures = append(failures, connection.Close())
 	}
 	return errors.Join(failures...)

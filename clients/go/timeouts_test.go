@@ -154,7 +154,7 @@ func TestASilentServerLeavesAWriteUnknownAndAReadLate(t *testing.T) {
 
 func TestCloseDoesNotWaitForEver(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, network *memoryNetwork) {
-		server := (&fake{onSession: func(stream sessionServer) error {
+		server := (&fake{onSession: func(stream *fakeStream) error {
 			_ = stream.SendHeader(nil)
 			return silent(stream.Context())
 		}}).startIn(network)
@@ -176,11 +176,11 @@ func TestOpeningASessionHasADeadlineThatItsLifeHasNot(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, network *memoryNetwork) {
 		var deaf atomic.Bool
 		deaf.Store(true)
-		server := (&fake{onSession: func(stream sessionServer) error {
+		server := (&fake{onSession: func(stream *fakeStream) error {
 			if deaf.Load() {
 				return silent(stream.Context())
 			}
-			return serveSession(echo)(stream)
+			return serveCalls(echo)(stream)
 		}}).startIn(network)
 		timeout := 500 * time.Millisecond
 		client := network.connect(Config{Timeout: timeout}, server)

@@ -65,12 +65,8 @@ func persist(key string, given []Option) (*pb.TouchRequest, error) {
 	return &pb.TouchRequest{Key: key, IfVersion: o.ifVersion, RequestId: o.requestID}, err
 }
 
-var touchMethod = method[*pb.TouchRequest, *pb.TouchResponse, uint64]{
-	kind:  write,
-	unary: stubs.Touch,
-	wrap: func(request *pb.TouchRequest) *pb.SessionRequest {
-		return &pb.SessionRequest{Operation: &pb.SessionRequest_Touch{Touch: request}}
-	},
-	unwrap: (*pb.SessionResponse).GetTouch,
+var touchMethod = method[*pb.TouchRequest, pb.TouchResponse, uint64]{
+	kind:   write,
+	unary:  stubs.Touch,
 	result: func(answer *pb.TouchResponse, err error) (uint64, error) { return answer.GetVersion(), err },
 }

@@ -218,10 +218,11 @@ func (w *watching) open(ctx context.Context) (message *pb.WatchResponse, err err
 	return message, err
 }
 
-// stopTimer stops the silence timer, and raises the limit if the timer has fired.
+// stopTimer stops the silence timer. If the timer has fired, it raises the limit, and the watch gets a new connection.
 func (w *watching) stopTimer() {
 	if !w.timer.Stop() {
 		w.silence = min(2*w.silence, watchSilenceMax)
+		w.client.replaceSilentConnections()
 	}
 }
 
