@@ -14,14 +14,24 @@ HEADER = ("x-caller", "1")
 OUTPUT = threading.Lock()
 
 
-class ThreadHeader(grpc.UnaryUnaryClientInterceptor):
+def with_header(details):
+    return details._replace(metadata=[*(details.metadata or ()), HEADER])
+
+
+class ThreadHeader(grpc.UnaryUnaryClientInterceptor, grpc.StreamStreamClientInterceptor):
     def intercept_unary_unary(self, continuation, details, request):
-        return continuation(details._replace(metadata=[*(details.metadata or ()), HEADER]), request)
+        return continuation(with_header(details), request)
+
+    intercept_stream_stream = intercept_unary_unary
 
 
 class LoopHeader(grpc.aio.UnaryUnaryClientInterceptor):
     async def intercept_unary_unary(self, continuation, details, request):
-        return await continuation(details._replace(metadata=[*(details.metadata or ()), HEADER]), request)
+        return await continuation(with_header(details), request)
+
+
+class LoopStreamHeader(grpc.aio.StreamStreamClientInterceptor):
+    intercept_stream_stream = LoopHeader.intercept_unary_unary
 
 
 def start(client, method, key, value, timeout_ms):
@@ -64,7 +74,7 @@ async def tasks():
             report(number, value, error)
 
     running = set()
-    interceptors = [LoopHeader()] if MODE == "header" else None
+    interceptors = [LoopHeader(), LoopStreamHeader()] if MODE == "header" else None
     async with AsyncClient(pipeline=MODE != "off", interceptors=interceptors) as client:
         while line := await asyncio.to_thread(sys.stdin.readline):
             for call in line.split(";"):

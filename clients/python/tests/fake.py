@@ -3,9 +3,11 @@
 import asyncio
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent import futures
 from contextlib import suppress
+from itertools import count
 from typing import Any, NoReturn
 
 import grpc
@@ -61,6 +63,7 @@ class Fake(
     kv_pb2_grpc.HistoryServiceServicer,
     kv_pb2_grpc.AggregationServiceServicer,
     kv_pb2_grpc.PastStateServiceServicer,
+    kv_pb2_grpc.PipelineServiceServicer,
 ):
     """One endpoint. Handles calls with `acts` in order, repeating the last."""
 
@@ -87,6 +90,7 @@ class Fake(
         kv_pb2_grpc.add_HistoryServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_AggregationServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_PastStateServiceServicer_to_server(self, self._server)
+        kv_pb2_grpc.add_PipelineServiceServicer_to_server(self, self._server)
         health: Any = grpc.unary_unary_rpc_method_handler(self._health)
         handlers = grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": health})
         self._server.add_generic_rpc_handlers((handlers,))
@@ -138,8 +142,22 @@ class Fake(
     def Watch(self, request: Any, context: Any) -> Iterator[Any]:  # noqa: N802
         yield from self.act(request, context)
 
-    def Session(self, request_iterator: Any, context: Any) -> Iterator[Any]:  # noqa: N802
-        yield from self.act(request_iterator, context)
+    def Multiplex(self, messages: Any, context: Any) -> Iterator[Any]:  # noqa: N802
+        """Serves only sessions, so other calls become unary. An act sees each call in the typed form of `Session`."""
+        if "kvstore-ordered" not in dict(context.invocation_metadata()):
+            fail(context, status("UNIMPLEMENTED"))
+
+        calls = (call for message in messages for call in message.calls)
+        for response in self.act(map(typed_request, count(1), calls), context):
+            kind = response.WhichOneof("result")
+            content = getattr(response, kind)
+            outcome = {"status": content} if kind == "status" else {"response": content.SerializeToString()}
+            yield kv_pb2.PipelineResponse(results=[kv_pb2.PipelinedResult(index=response.id - 1, **outcome)])
+
+
+def typed_request(number: int, call: kv_pb2.PipelinedCall) -> kv_pb2.SessionRequest:
+    request = getattr(kv_pb2, f"{call.method}Request").FromString(call.request)
+    return kv_pb2.SessionRequest(id=number, **{call.method.lower(): request})
 
 
 class Blocking:
@@ -187,26 +205,37 @@ class Relay:
         self.frozen = False
         #: Freezes the relay when these bytes arrive from either side.
         self.freeze_at: bytes | None = None
+        #: How long each new connection waits before anything is forwarded.
+        self.handshake_seconds = 0.0
+        #: Sockets whose bytes are dropped.
+        self._forgotten: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
-        threading.Thread(target=self._accept, daemon=True).start()
+        self._acceptor = threading.Thread(target=self._accept, daemon=True)
+        self._acceptor.start()
 
     def _accept(self) -> None:
         with suppress(OSError):
             while True:
                 near = self._listener.accept()[0]
+                self._sockets.append(near)
                 far = socket.create_connection(self._target)
-                self._sockets += [near, far]
+                self._sockets.append(far)
                 for ends in ((near, far), (far, near)):
                     threading.Thread(target=self._pass_on, args=ends, daemon=True).start()
 
     def _pass_on(self, source: socket.socket, target: socket.socket) -> None:
+        time.sleep(self.handshake_seconds)
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 if self.freeze_at is not None and self.freeze_at in data:
                     self.frozen = True
-                if not self.frozen:
+                if not self.frozen and source not in self._forgotten:
                     target.sendall(data)
+
+    def forget(self) -> None:
+        """Drops the bytes of the current connections, like a gateway that has lost their state."""
+        self._forgotten.update(self._sockets)
 
     def cut(self) -> None:
         """Closes all connections. New connections are still accepted."""
@@ -217,5 +246,8 @@ class Relay:
             each.close()
 
     def close(self) -> None:
+        with suppress(OSError):
+            self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
+        self._acceptor.join(1)
         self.cut()

@@ -109,6 +109,7 @@ def test_a_value_that_cannot_be_sent_is_named(open_client: Open, options: dict[s
         ({"root_certificates": "ca.pem"}, "root_certificates must be bytes, not str"),
         ({"headers": "authorization: x"}, "headers must be a mapping, not str"),
         ({"headers": {"authorization": 1}}, r"headers\['authorization'\] must be str, not int"),
+        ({"call_hook": 1}, "call_hook must be a function"),
         ({"interceptors": 1}, "interceptors must be a list"),
         ({"interceptors": [print]}, r"interceptors\[0\] must be grpc.*UnaryUnaryClientInterceptor or"),
     ],

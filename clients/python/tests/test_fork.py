@@ -312,3 +312,16 @@ def test_cache_callback_in_a_child_receives_the_changes_since_the_fork(run):
         client.close()
     """)
     assert printed == ["0"]
+
+
+def test_child_does_not_use_the_request_id_slots_of_its_parent(run):
+    printed, errors = run("""
+        with Client(endpoints) as client:
+            # The second put releases a slot. If both processes took it, the node would reject the later write.
+            client.put(key, 0)
+            client.put(key, 1)
+            print(forked(lambda: (client.get(key), client.put(key, 2))))
+            client.put(key, 3)
+            print(client.get(key).json(), len(client._endpoints.request_ids._free))
+    """)
+    assert printed == ["0", "3 1"], errors

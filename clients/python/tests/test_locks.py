@@ -126,9 +126,9 @@ def test_lease_is_lost_without_renewals(run: Run, serve: Serve) -> None:
 
 
 def test_deadline_counts_from_sending(run: Run, serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    clock: Any = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    clock: Any = SimpleNamespace(now=0)
     for module in ("_client", "_aio_client", "_keep_alive"):
-        monkeypatch.setattr(f"kvstore.{module}.time", clock)
+        monkeypatch.setattr(f"kvstore.{module}.monotonic", lambda: clock.now)
 
     def slow(seconds: int, response: Any) -> Act:
         def respond(request: Any, context: Any) -> Any:

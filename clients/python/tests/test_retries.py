@@ -275,7 +275,7 @@ def test_a_name_that_does_not_resolve_is_unreachable(open_client: Open, monkeypa
 
 def test_a_write_that_was_cut_off_stays_unknown_when_nobody_is_there(open_client: Open) -> None:
     with pytest.raises(OutcomeUnknown) as caught:
-        open_client(cut_off(), timeout=1, route=False).put("a", 1)
+        open_client(cut_off(), timeout=1, route=False, pipeline=False).put("a", 1)
     assert isinstance(caught.value.__cause__, Unavailable)
 
 
@@ -415,10 +415,10 @@ def test_a_closed_client_refuses_calls(serve: Serve) -> None:
 
 
 def test_a_client_that_closes_before_the_first_byte_says_so(silent: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    client = Client(silent, timeout=10)
+    client = Client(silent, timeout=10, pipeline=False)
     ask = client._endpoints.metadata
 
-    def close_first() -> Any:
+    def close_first(*_: object) -> Any:
         client.close()
         return ask()
 

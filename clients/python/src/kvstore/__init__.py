@@ -29,6 +29,7 @@ from kvstore._fields import (
     field_text,
 )
 from kvstore._history import HistoryOperation, HistoryPolicy, KeyVersion
+from kvstore._hook import CallHook
 from kvstore._keep_alive import AsyncLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Leadership, Lock
@@ -96,6 +97,7 @@ __all__ = [
     "AsyncSession",
     "AsyncTransaction",
     "Cache",
+    "CallHook",
     "Change",
     "ChangeKind",
     "Client",

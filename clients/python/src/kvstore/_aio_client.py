@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -21,7 +20,9 @@ from kvstore._aio_transport import Interceptor
 from kvstore._arguments import Ttl
 from kvstore._cache import AsyncCache
 from kvstore._channels import LOOP_INTERCEPTORS, LoopConnector, certificates
+from kvstore._clock import monotonic
 from kvstore._entry import Entry
+from kvstore._hook import CallHook, HookScope, checked_hook
 from kvstore._keep_alive import AsyncLease, BaseLease
 from kvstore._leases import LeaseInfo
 from kvstore._locking import Acquisition
@@ -29,6 +30,7 @@ from kvstore._loops import LoopBinding
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange, OnInvalid
 from kvstore._operations import UNSET, Consistency, Operation, Pages, Stats, Unset
 from kvstore._pages import Walk
+from kvstore._renewal import ConnectLimit
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
 from kvstore._streams import Slot, StreamPool
@@ -61,6 +63,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
         root_certificates: bytes | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         interceptors: Sequence[Interceptor] | None = None,
+        call_hook: CallHook | None = None,
     ) -> None:
         """Creates a client. It does not connect until the first call.
 
@@ -69,30 +72,33 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
         `host:port` uses TLS if there is a security directory, `root_certificates` or an authorization header.
         timeout: the time limit in seconds for each call, including its retries.
         route: whether to send calls directly to the replicas of their shard.
-        pipeline: whether concurrent small calls share messages. They never do with `interceptors`.
+        pipeline: whether small calls to a node share one stream. Otherwise each call is its own RPC.
         security: the directory that contains `ca.crt` and the client's credential: either `token`, or `tls.crt` and
         `tls.key`. Defaults to KVSTORE_SECURITY_DIR, if set.
         root_certificates: the CA certificates, in PEM, that verify `https` endpoints. Defaults to those in
         `security`, or else the system's.
         headers: headers to send with every call, such as {"authorization": "Bearer ..."}.
-        interceptors: client interceptors of `grpc.aio`. They see every attempt of every call.
+        interceptors: client interceptors of `grpc.aio`. They see the stream of pipelined calls, but not those calls.
+        call_hook: a function for spans and metrics. It receives a method's name, such as "Put", and returns a context
+        manager that surrounds the call. Entering it may return a mapping with `traceparent` and `tracestate`.
         """
         self._timeout = arguments.timeout(timeout)
-        directory = security_of(security)
+        self._hook = checked_hook(call_hook)
+        directory, limit = security_of(security), ConnectLimit()
         connect = LoopConnector(
-            certificates(root_certificates), arguments.interceptors(interceptors, LOOP_INTERCEPTORS), directory
+            certificates(root_certificates), arguments.interceptors(interceptors, LOOP_INTERCEPTORS), directory, limit
         )
-        pipelines = arguments.flag("pipeline", pipeline) and not connect.interceptors
         self._endpoints = LoopRouter(
             endpoints,
             connect,
-            transport.new_pipelining_stub if pipelines else transport.new_stub,
+            transport.new_pipelining_stub if arguments.flag("pipeline", pipeline) else transport.new_stub,
             route=arguments.flag("route", route),
             headers=arguments.headers(headers),
             security=directory,
             has_own_ca=root_certificates is not None,
+            limit=limit,
         )
-        self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
+        self._streams = StreamPool(connect.for_streams, transport.new_stub, directory, limit)
         self._binding = LoopBinding(self._endpoints, self._streams)
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
@@ -113,8 +119,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
         self._binding.close()
         for lease in self._leases.copy():
             lease._stop()
-        for channel in channels:
-            await transport.close(channel)
+        await transport.close(self._endpoints, channels)
 
     async def put(
         self,
@@ -557,7 +562,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
     async def lease(self, ttl: Ttl, *, timeout: float | None = None) -> AsyncLease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
         seconds = arguments.required_ttl(ttl)
-        sent = time.monotonic()
+        sent = monotonic()
         return AsyncLease(self, await self.grant_lease(seconds, timeout=timeout), seconds, sent)
 
     async def lock(
@@ -593,15 +598,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
         """Opens a stream for pipelined operations, at most `window` of them in flight."""
         checked = arguments.window(window)
         number, slot = self._stream_slot()
-        return AsyncSession(
-            slot.stub,
-            checked,
-            lambda error: self._endpoints.failed(number, error),
-            self._endpoints.headers,
-            slot.release,
-            self._timeout,
-            slot,
-        )
+        return AsyncSession(self._endpoints, number, slot, checked, self._timeout, self._hook)
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceAsyncStub]]:
         """Reserves a stream at the preferred endpoint. Returns the endpoint's index and the slot."""
@@ -620,8 +617,8 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
 
     async def _run[T](self, operation: Operation[T], timeout: float | None) -> T:
         self._binding.enter()
-        token = object()
-        try:
-            return await transport.retry(self, operation, timeout, self._endpoints.begin_call(operation, token))
-        finally:
-            self._endpoints.end_call(token)
+        seconds = self._timeout if timeout is None else arguments.timeout(timeout)
+        if self._hook is None:
+            return await transport.retry(self._endpoints, operation, seconds, ())
+        with HookScope(self._hook, operation.method) as trace:
+            return await transport.retry(self._endpoints, operation, seconds, trace)

@@ -4,29 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 import grpc.aio
 
+from kvstore._attempt import LoopAttempt, Superseded
 from kvstore._channels import Stub
+from kvstore._clock import grpc_timeout, monotonic
 from kvstore._entry import Entry
 from kvstore._fork import FORKS
-from kvstore._hedging import Superseded, Wait
-from kvstore._locking import advertised_ttl
+from kvstore._hook import Trace
+from kvstore._multiplex import SWEEP_SECONDS
+from kvstore._multiplex_io import LoopStream, expire_on_time
 from kvstore._operations import GET_RING, Operation, Pages
+from kvstore._outcome import attempt_failed, error_of, unary_succeeded
 from kvstore._pages import Walk
-from kvstore._pipeline import RESPONSES, LoopPipeline, PipelinedError, is_instrumented, response_of
+from kvstore._pipeline import PARSERS
 from kvstore._retry import Attempts
 from kvstore._scan import Scan
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import LoopWatchdog
-from kvstore.errors import DeadlineExceeded, from_rpc, from_transport, metadata_of
+from kvstore.errors import from_rpc, from_transport
 
 if TYPE_CHECKING:
     from kvstore._aio_client import AsyncClient
+    from kvstore._routing import Router
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
 
 
@@ -38,100 +42,75 @@ TURN_SECONDS = 0.001
 Interceptor = grpc.aio.ClientInterceptor
 
 
-async def retry[T](client: AsyncClient, operation: Operation[T], timeout: float | None, spread: bool) -> T:
-    """Sends a unary call until it succeeds or the retry policy gives up."""
+async def retry[T](router: Router[Any, Any], operation: Operation[T], timeout: float, trace: Trace) -> T:
+    """Sends a call until it succeeds or the retry policy gives up."""
     # Only GetRing is so cheap that a slow response suggests a frozen node.
-    failover = operation is GET_RING
-    attempts = Attempts(
-        client._timeout if timeout is None else timeout, endpoints=len(client._endpoints), failover=failover
-    )
+    attempts = Attempts(timeout, endpoints=router.endpoint_count, failover=operation is GET_RING)
+    id_slot = router.request_ids.assign(operation.request) if operation.needs_id else None
     key = operation.key
-    while True:
-        asked, stub, follower = client._endpoints.target(key, spread)
-        # After a follower, retry at the leader, and after the leader at the endpoints.
-        key, spread = key if follower else None, False
-        # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
-        limit = attempts.time_left() / 2 if follower else attempts.limit()
-        hedger = client._endpoints.hedger
-        wait = hedger.begin(stub, operation, limit)
-        try:
-            answer = await _attempt(client, wait, limit)
-            if wait.is_hedged:
-                hedger.pause()
-            return operation.decode(answer)
-        except Superseded:
-            error = from_transport("the node did not respond in time", write=operation.write)
-        except PipelinedError as failure:
-            error = failure.error
-        except grpc.RpcError as failure:
-            client._endpoints.heard(*metadata_of(failure))
-            error = from_rpc(failure, write=operation.write)
-        except asyncio.CancelledError:
-            # Closing the client makes its calls fail as if their tasks were cancelled.
-            if not client._endpoints.closed:
-                raise
-            error = from_transport("the client was closed", write=operation.write)
-        finally:
-            hedger.end(wait)
-
-        if wait.answer is not None:
-            return operation.decode(wait.answer)
-        if wait.is_hedged and operation.write:
-            attempts.hedged_write()
-        error = wait.error or error
-        if (error.reason or error.code) == operation.missing:
-            return operation.decode(None)
-        client._endpoints.failed(asked, error)
-        if client._endpoints.closed:
-            raise error
-        if not (follower and isinstance(error, DeadlineExceeded)):
-            await asyncio.sleep(attempts.wait_after(error, asked))
-
-
-async def _attempt(client: AsyncClient, wait: Wait, limit: float) -> Any:
-    """Sends a call once: in a shared message if other calls are in flight, and otherwise as a unary RPC."""
-    operation = wait.operation
-    pipeline: LoopPipeline | None = wait.stub.pipeline if operation.method in RESPONSES else None
-    if pipeline is None:
-        return (await _unary(client, wait, limit))[0]
-
-    pipeline.in_flight.append(None)
     try:
-        if (request := pipeline.encode(operation)) is not None:
-            deadline = time.monotonic() + limit
-            wait.pending = pipeline.call(operation.method, request, deadline, client._endpoints)
-            reply = await wait.pending
-            if reply is not None:
-                return response_of(reply, operation)
-            client._endpoints.check()
-            limit = deadline - time.monotonic()
+        spread = router.begin_call(operation, attempts)
+        while True:
+            asked, stub, follower = router.target(key, spread)
+            # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
+            limit = attempts.time_left() / 2 if follower else attempts.limit()
+            attempt = LoopAttempt(stub, operation, limit, trace, asyncio.Future())
+            hedger = router.hedger
+            try:
+                hedger.begin(attempt)
+                reply = None
+                if stub.pipeline.submit(attempt, operation.request, attempt.began_at, router):
+                    if limit < SWEEP_SECONDS:
+                        expire_on_time(attempt, attempt.began_at)
+                    reply = await attempt.pending
+                if type(reply) is bytes:
+                    answer = PARSERS[attempt.method](reply)
+                else:
+                    answer, reply = await _unary(router, attempt) if reply is None else (None, reply)
+            finally:
+                hedger.end(attempt)
 
-        answer, metadata = await _unary(client, wait, limit)
-        pipeline.observe(metadata)
-        return answer
+            if answer is None:
+                answer = attempt.answer
+            elif attempt.is_hedged:
+                hedger.pause()
+            if answer is not None:
+                if id_slot is not None:
+                    id_slot.release()
+                return operation.decode(answer)
+
+            error = error_of(router, attempt, reply)
+            if (error.reason or error.code) == operation.missing:
+                return operation.decode(None)
+            await asyncio.sleep(attempt_failed(router, attempts, attempt, error, asked, follower))
+            # After a follower, retry at the leader, and after the leader at the endpoints.
+            key, spread = key if follower else None, False
     finally:
-        pipeline.in_flight.pop()
+        router.end_call(attempts)
 
 
-async def _unary(client: AsyncClient, wait: Wait, limit: float) -> tuple[Any, Any]:
-    """Returns the response and its headers."""
-    operation = wait.operation
-    method = getattr(wait.stub, operation.method)
-    call = wait.pending = method(operation.request, timeout=limit, metadata=client._endpoints.metadata())
+async def _unary(router: Router[Any, Any], attempt: LoopAttempt) -> tuple[Any, Exception | None]:
+    """Sends an attempt as its own RPC. Returns the response or the failure."""
+    router.check()
+    if attempt.is_superseded():
+        return None, Superseded()
+
+    timeout = grpc_timeout(attempt.deadline - monotonic())
+    method = getattr(attempt.stub, attempt.method)
+    call = attempt.unary = method(attempt.operation.request, timeout=timeout, metadata=router.metadata(attempt.trace))
     cancels = _cancels()
     try:
         answer = await call
+    except grpc.RpcError as failure:
+        return None, failure
     except asyncio.CancelledError:
-        # gRPC reports a cancelled call in the same way as a cancelled task.
-        if wait.is_superseded() and _cancels() == cancels:
-            raise Superseded from None
-        raise
+        # gRPC reports a call that a hedge or `close` has cancelled in the same way as a cancelled task.
+        if _cancels() > cancels or not (attempt.is_superseded() or router.closed):
+            raise
+        return None, Superseded()
 
-    metadata = await call.initial_metadata()
-    client._endpoints.heard(metadata)
-    if operation is GET_RING:
-        client._endpoints.lock_ttl = advertised_ttl(metadata)
-    return answer, metadata
+    unary_succeeded(router, attempt, await call.initial_metadata())
+    return answer, None
 
 
 async def items[T](client: AsyncClient, pages: Pages[T], timeout: float) -> AsyncGenerator[T]:
@@ -165,7 +144,7 @@ async def scan(client: AsyncClient, walk: Walk[Any], timeout: float | None) -> A
 
 async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Change]:
     """Yields the changes of a watch, and resumes its stream after a failure."""
-    watching.begins(len(client._endpoints), client._timeout)
+    watching.begins(client._endpoints.endpoint_count, client._timeout)
     while True:
         timeout = watching.time_left()
         try:
@@ -175,7 +154,9 @@ async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Chang
                 return
             raise
         watching.endpoint = number
-        call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=client._endpoints.headers)
+        call = slot.stub.Watch(
+            watching.request(), timeout=timeout and grpc_timeout(timeout), metadata=client._endpoints.headers
+        )
         answers = aiter(call)
         with LoopWatchdog(SILENCE_SECONDS, call.cancel, first=watching.limit()) as watchdog:
             try:
@@ -217,22 +198,28 @@ async def watch(client: AsyncClient, watching: Watching) -> AsyncGenerator[Chang
         await asyncio.sleep(min(watching.wait_after(error, number), left))
 
 
-async def close(channel: grpc.aio.Channel) -> None:
-    """Closes a channel."""
-    await channel.close()
-    FORKS.left(channel)
+async def close(router: Router[Any, Any], channels: list[grpc.aio.Channel]) -> None:
+    """Ends a client's streams, and closes its channels."""
+    loop = asyncio.get_running_loop()
+    tasks = [cast(LoopStream, stream).task for stream in router.streams]
+    if running := [task for task in tasks if task is not None and task.get_loop() is loop and task.cancel()]:
+        await asyncio.wait(running)
+
+    for channel in channels:
+        await channel.close()
+        FORKS.left(channel)
 
 
 class Turn:
     """Tracks how long a task has run without yielding to the event loop, which delays cancellation and timeouts."""
 
     def __init__(self) -> None:
-        self._end = time.monotonic() + TURN_SECONDS
+        self._end = monotonic() + TURN_SECONDS
         self._cancels = _cancels()
 
     def is_over(self) -> bool:
         """True if the task should yield: periodically, and immediately after it was cancelled."""
-        return time.monotonic() >= self._end or _cancels() > self._cancels
+        return monotonic() >= self._end or _cancels() > self._cancels
 
 
 def _cancels() -> int:
@@ -247,4 +234,4 @@ def new_stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
 
 
 def new_pipelining_stub(channel: grpc.aio.Channel) -> KvServiceAsyncStub:
-    return cast("KvServiceAsyncStub", Stub(channel, None if is_instrumented() else LoopPipeline(channel)))
+    return cast("KvServiceAsyncStub", Stub(channel, LoopStream))

@@ -79,7 +79,7 @@ def lease_id(name: str, value: object) -> int:
 def expiry(seconds: object, keep_ttl: object, lease: object) -> dict[str, Any]:
     """Validates the lifetime options of a put, and returns them as request fields."""
     if keep_ttl is False and lease is None:
-        return {"ttl": ttl(seconds)}
+        return {} if seconds is None else {"ttl": ttl(seconds)}
     return {"ttl": ttl(seconds), "keep_ttl": flag("keep_ttl", keep_ttl), "lease": whole("lease", lease, U64_MAX)}
 
 

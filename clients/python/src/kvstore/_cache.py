@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import aclosing, closing, contextmanager
 from typing import TYPE_CHECKING
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING
 from kvstore import _arguments as arguments
 from kvstore import _deferred as deferred
 from kvstore import _green as green
+from kvstore._clock import monotonic
 from kvstore._entry import Entry
 from kvstore._fork import FORKS
 from kvstore._locking import LOGGER
@@ -74,7 +74,7 @@ class BaseCache:
     def age(self) -> float:
         """Seconds since the cache was last known to be current. It exceeds about 30 only during an outage."""
         self._read()
-        return time.monotonic() - self._mirror.progress_time
+        return monotonic() - self._mirror.progress_time
 
     def _timed_out(self) -> DeadlineExceeded:
         """Returns the error of a load that timed out, and fails over, because the node may have frozen partway."""
@@ -137,7 +137,7 @@ class Cache(BaseCache):
 
     def _read(self) -> dict[str, Entry]:
         if not self._loaded:
-            deadline = time.monotonic() + self._options.timeout
+            deadline = monotonic() + self._options.timeout
             with self._loading:
                 if not self._loaded:
                     self._load(deadline)
@@ -150,7 +150,7 @@ class Cache(BaseCache):
         ready = threading.Event()
         try:
             threading.Thread(target=self._follow, args=(mirror, ready), name="kvstore-cache", daemon=True).start()
-            if not ready.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX)):
+            if not ready.wait(min(deadline - monotonic(), threading.TIMEOUT_MAX)):
                 raise self._timed_out()
             super()._read()
         except BaseException:

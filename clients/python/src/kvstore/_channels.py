@@ -14,6 +14,9 @@ from kvstore import _arguments as arguments
 from kvstore import _green as green
 from kvstore._drain import DrainingInterceptor
 from kvstore._fork import FORKS, GRPC_FORK_SUPPORT
+from kvstore._multiplex import Stream
+from kvstore._pipeline import Pipeline
+from kvstore._renewal import ConnectLimit
 from kvstore._security import Security
 from kvstore._streams import STREAMS_PER_CHANNEL
 from kvstore.v1.kv_pb2_grpc import (
@@ -21,6 +24,7 @@ from kvstore.v1.kv_pb2_grpc import (
     HistoryServiceStub,
     KvServiceStub,
     PastStateServiceStub,
+    PipelineServiceStub,
     QueryServiceStub,
 )
 
@@ -37,12 +41,14 @@ OPTIONS: list[Option] = [
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.max_reconnect_backoff_ms", 500),
     # Despite its name, this is the connect timeout. gRPC's default of 20 s would spend the whole deadline on a dead
-    # host.
+    # host. See `ConnectLimit` for slow handshakes.
     ("grpc.min_reconnect_backoff_ms", 1_000),
     # The server limits pages and batches to 4 MiB by default, which gRPC's default receive limit would reject.
     ("grpc.max_receive_message_length", 64 << 20),
     # This package does its own retries.
     ("grpc.enable_retries", 0),
+    # By default, channels with the same address and options share one connection, so a dead one could not be replaced.
+    ("grpc.use_local_subchannel_pool", 1),
 ]
 #: The thread that reads a watch fetches its messages itself, which avoids a handover from a gRPC thread for each.
 #: This feature makes gRPC's own fork support hang.
@@ -51,6 +57,8 @@ READ_IN_ONE_THREAD = ("SingleThreadedUnaryStream", 1)
 NO_PROXY = ("grpc.enable_http_proxy", 0)
 #: gRPC closes the connection of a channel that has carried no stream for this long, or for up to twice as long.
 STREAM_IDLE_MS = 30_000
+#: The connect timeout once `ConnectLimit` is extended.
+SLOW_CONNECT_MS = 10_000
 
 THREAD_INTERCEPTORS: tuple[type, ...] = (
     grpc.UnaryUnaryClientInterceptor,
@@ -81,18 +89,24 @@ class _UnregisteredChannel:
         return create_callable
 
 
-class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServiceStub, PastStateServiceStub):
-    """The methods of all key services on one channel, and its pipeline unless calls must not share messages."""
+class Stub(
+    KvServiceStub,
+    QueryServiceStub,
+    HistoryServiceStub,
+    AggregationServiceStub,
+    PastStateServiceStub,
+    PipelineServiceStub,
+):
+    """The methods of all key services on one channel, and its pipeline."""
 
-    def __init__(self, channel: grpc.Channel | grpc.aio.Channel, pipeline: object = None) -> None:
+    def __init__(self, channel: grpc.Channel | grpc.aio.Channel, stream_type: type[Stream] | None = None) -> None:
+        """Without a `stream_type`, all calls are unary."""
         self.channel = channel
-        self.pipeline = pipeline
-        #: True once a hedge has closed the channel.
-        self.is_discarded = False
         unregistered = _UnregisteredChannel(channel)
         services: tuple[Any, ...] = Stub.__bases__
         for service in services:
             service.__init__(self, unregistered)
+        self.pipeline = Pipeline(self.Multiplex, stream_type)
 
 
 @dataclass(frozen=True)
@@ -101,7 +115,14 @@ class Connector:
 
     root_certificates: bytes | None
     interceptors: tuple[Any, ...]
-    security: Security | None = None
+    security: Security | None
+    limit: ConnectLimit
+
+    def _options(self, address: str, extra: Sequence[Option]) -> list[Option]:
+        options = dict([*_options(address), *extra])
+        if self.limit.is_extended:
+            options["grpc.min_reconnect_backoff_ms"] = SLOW_CONNECT_MS
+        return list(options.items())
 
     def _credentials(self) -> grpc.ChannelCredentials:
         if self.security is not None:
@@ -130,7 +151,7 @@ class ThreadConnector(Connector):
         return self._open(address, secure, options, (*self.interceptors, DrainingInterceptor()))
 
     def _open(self, address: str, secure: bool, extra: list[Option], interceptors: tuple[Any, ...]) -> grpc.Channel:
-        options = [*_options(address), *extra]
+        options = self._options(address, extra)
         channel: grpc.Channel
         if secure:
             channel = grpc.secure_channel(address, self._credentials(), options)
@@ -145,7 +166,7 @@ class LoopConnector(Connector):
 
     def __call__(self, address: str, secure: bool, extra: Sequence[Option] = ()) -> grpc.aio.Channel:
         """The channel to `address`."""
-        options, interceptors = [*_options(address), *extra], self.interceptors
+        options, interceptors = self._options(address, extra), self.interceptors
         if secure:
             channel = grpc.aio.secure_channel(address, self._credentials(), options, interceptors=interceptors)
         else:
@@ -172,8 +193,6 @@ def certificates(given: object) -> bytes | None:
 
 def _stream_options() -> list[Option]:
     return [
-        # By default, channels with the same address and options share one connection.
-        ("grpc.use_local_subchannel_pool", 1),
         ("grpc.client_idle_timeout_ms", STREAM_IDLE_MS),
         # Connection scaling makes gRPC open more connections if the server allows fewer streams than a channel carries.
         (

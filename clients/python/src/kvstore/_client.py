@@ -16,8 +16,10 @@ from kvstore import _transport as transport
 from kvstore._arguments import Ttl
 from kvstore._cache import Cache
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
+from kvstore._clock import monotonic
 from kvstore._entry import Entry
 from kvstore._history_methods import HistoryMethods
+from kvstore._hook import CallHook, HookScope, checked_hook
 from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
@@ -26,6 +28,7 @@ from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange, OnInval
 from kvstore._operations import UNSET, Consistency, Operation, Pages, Stats, Unset
 from kvstore._pages import Walk
 from kvstore._query_methods import QueryMethods
+from kvstore._renewal import ConnectLimit
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
 from kvstore._session import Session
@@ -60,6 +63,7 @@ class Client(QueryMethods, HistoryMethods):
         root_certificates: bytes | None = None,
         headers: Mapping[str, str | bytes] | None = None,
         interceptors: Sequence[Interceptor] | None = None,
+        call_hook: CallHook | None = None,
     ) -> None:
         """Creates a client. It does not connect until the first call.
 
@@ -68,30 +72,33 @@ class Client(QueryMethods, HistoryMethods):
         `host:port` uses TLS if there is a security directory, `root_certificates` or an authorization header.
         timeout: the time limit in seconds for each call, including its retries.
         route: whether to send calls directly to the replicas of their shard.
-        pipeline: whether concurrent small calls share messages. They never do with `interceptors`.
+        pipeline: whether small calls to a node share one stream. Otherwise each call is its own RPC.
         security: the directory that contains `ca.crt` and the client's credential: either `token`, or `tls.crt` and
         `tls.key`. Defaults to KVSTORE_SECURITY_DIR, if set.
         root_certificates: the CA certificates, in PEM, that verify `https` endpoints. Defaults to those in
         `security`, or else the system's.
         headers: headers to send with every call, such as {"authorization": "Bearer ..."}.
-        interceptors: client interceptors of `grpc`. They see every attempt of every call.
+        interceptors: client interceptors of `grpc`. They see the stream of pipelined calls, but not those calls.
+        call_hook: a function for spans and metrics. It receives a method's name, such as "Put", and returns a context
+        manager that surrounds the call. Entering it may return a mapping with `traceparent` and `tracestate`.
         """
         self._timeout = arguments.timeout(timeout)
-        directory = security_of(security)
+        self._hook = checked_hook(call_hook)
+        directory, limit = security_of(security), ConnectLimit()
         connect = ThreadConnector(
-            certificates(root_certificates), arguments.interceptors(interceptors, THREAD_INTERCEPTORS), directory
+            certificates(root_certificates), arguments.interceptors(interceptors, THREAD_INTERCEPTORS), directory, limit
         )
-        pipelines = arguments.flag("pipeline", pipeline) and not connect.interceptors
         self._endpoints = ThreadRouter(
             endpoints,
             connect,
-            transport.new_pipelining_stub if pipelines else transport.new_stub,
+            transport.new_pipelining_stub if arguments.flag("pipeline", pipeline) else transport.new_stub,
             route=arguments.flag("route", route),
             headers=arguments.headers(headers),
             security=directory,
             has_own_ca=root_certificates is not None,
+            limit=limit,
         )
-        self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
+        self._streams = StreamPool(connect.for_streams, transport.new_stub, directory, limit)
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
         if root_certificates is not None and not self._endpoints.secure:
@@ -110,8 +117,7 @@ class Client(QueryMethods, HistoryMethods):
         channels = self._endpoints.close() + self._streams.close()
         for lease in self._leases.copy():
             lease._stop()
-        for channel in channels:
-            transport.close(channel)
+        transport.close(self._endpoints, channels)
 
     def put(
         self,
@@ -546,7 +552,7 @@ class Client(QueryMethods, HistoryMethods):
     def lease(self, ttl: Ttl, *, timeout: float | None = None) -> Lease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
         seconds = arguments.required_ttl(ttl)
-        sent = time.monotonic()
+        sent = monotonic()
         return Lease(self, self.grant_lease(seconds, timeout=timeout), seconds, sent)
 
     def lock(self, name: str, *, ttl: Ttl | None = None, value: object = None, timeout: float | None = None) -> Lock:
@@ -580,15 +586,7 @@ class Client(QueryMethods, HistoryMethods):
         """Opens a stream for pipelined operations, at most `window` of them in flight."""
         checked = arguments.window(window)
         number, slot = self._stream_slot()
-        return Session(
-            slot.stub,
-            checked,
-            lambda error: self._endpoints.failed(number, error),
-            self._endpoints.headers,
-            slot.release,
-            self._timeout,
-            slot,
-        )
+        return Session(self._endpoints, number, slot, checked, self._timeout, self._hook)
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceStub]]:
         """Reserves a stream at the preferred endpoint. Returns the endpoint's index and the slot."""
@@ -605,8 +603,8 @@ class Client(QueryMethods, HistoryMethods):
         return self._timeout if timeout is None else arguments.timeout(timeout)
 
     def _run[T](self, operation: Operation[T], timeout: float | None) -> T:
-        token = object()
-        try:
-            return transport.retry(self, operation, timeout, self._endpoints.begin_call(operation, token))
-        finally:
-            self._endpoints.end_call(token)
+        seconds = self._timeout if timeout is None else arguments.timeout(timeout)
+        if self._hook is None:
+            return transport.retry(self._endpoints, operation, seconds, ())
+        with HookScope(self._hook, operation.method) as trace:
+            return transport.retry(self._endpoints, operation, seconds, trace)

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from kvstore._arguments import texts
 from kvstore._fork import FORKS
-from kvstore._renewal import Renewal
+from kvstore._renewal import ConnectLimit, Renewal
 from kvstore._retry import may_be_retried
 from kvstore._security import Security, check_private
 from kvstore.errors import DeadlineExceeded, KvError
@@ -57,6 +57,7 @@ class Endpoints[C, S]:
         security: Security | None = None,
         *,
         has_own_ca: bool = False,
+        limit: ConnectLimit | None = None,
     ) -> None:
         #: True if no request may cross the network in plaintext.
         self._expects_tls = security is not None or has_own_ca
@@ -66,6 +67,7 @@ class Endpoints[C, S]:
         if self._expects_tls:
             check_private(self._addresses)
 
+        self.endpoint_count = len(self._addresses)
         #: True if some endpoint uses TLS.
         self.secure = any(secure for _, secure in self._addresses)
         self._connect, self._stub = connect, stub
@@ -76,14 +78,12 @@ class Endpoints[C, S]:
         #: Channels with their stubs, by address as in `parse`.
         self._open: dict[tuple[str, bool], tuple[C, S]] = {}
         self._security = security if self.secure else None
-        self._renewal: Renewal[C] = Renewal(self._security)
+        self._limit = limit or ConnectLimit()
+        self._renewal: Renewal[C] = Renewal(self._security, self._limit)
         self._next = 0
         #: True once `close` was called.
         self.closed = False
         FORKS.follow(self)
-
-    def __len__(self) -> int:
-        return len(self._addresses)
 
     @property
     def headers(self) -> Headers:
@@ -93,8 +93,12 @@ class Endpoints[C, S]:
 
     def current(self) -> tuple[int, S]:
         """Returns the index and stub of the preferred endpoint."""
+        number = self._next
+        if (opened := self._open.get(self._addresses[number])) is not None and not self.closed:
+            return number, opened[1]
+
         FORKS.check()
-        with self._lock:
+        with FORKS, self._lock:
             self.check()
             return self._next, self._at(self._addresses[self._next])[1]
 
@@ -128,6 +132,8 @@ class Endpoints[C, S]:
             error.args = (error.message, *error.args[1:])
 
         with self._lock:
+            if error.unsent:
+                self._limit.connect_failed(number, self.endpoint_count, error)
             if self._next == number and (may_be_retried(error) or isinstance(error, DeadlineExceeded)):
                 self._next = (number + 1) % len(self._addresses)
 

@@ -4,10 +4,10 @@ A forked child has none of gRPC's threads. gRPC reinitializes itself in the chil
 gRPC during the fork. Otherwise, the child's calls hang past their deadline or crash, and may disturb the parent's
 connections.
 
-A fork therefore waits for all client calls to finish, and new calls wait for the fork, usually for milliseconds. The
-child then opens its own connections. If a call does not finish in time, or a session or an open `AsyncClient` keeps
-gRPC busy, every use of a client in the child raises an error that explains this. Other users of gRPC in the process
-are not tracked.
+A fork therefore half-closes the streams of pipelined calls and waits for all calls to finish, while new calls wait for
+the fork, usually for milliseconds. The child then opens its own connections. If a call does not finish in time, or a
+session or an open `AsyncClient` keeps gRPC busy, every use of a client in the child raises an error that explains this.
+Other users of gRPC in the process are not tracked.
 """
 
 import gc
@@ -43,7 +43,8 @@ class Forks:
 
     def __init__(self) -> None:
         self._renew()
-        self._calls = 0
+        #: The id of each thread inside gRPC, once for each nested block.
+        self._inside: list[int] = []
         self._forking = 0
         self._registered = False
         self._staying: WeakSet[object] = WeakSet()
@@ -52,6 +53,8 @@ class Forks:
         self._parents: list[object] = []
         #: Streams that a fork cancels, because they are cheap to reopen.
         self._streams: WeakSet[Any] = WeakSet()
+        #: Streams that a fork half-closes, because their calls should finish.
+        self._pipelined: WeakSet[Any] = WeakSet()
         #: Counts the forks that this process has begun or comes from.
         self.count = 0
         self._broken = False
@@ -60,35 +63,38 @@ class Forks:
         self._idle_channel: grpc.Channel | None = None
 
     def _renew(self) -> None:
-        # Calls use the lock directly, because going through the condition costs a microsecond more.
+        # The lock is taken directly, because a signal handler can interrupt the condition's `__exit__`.
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
 
+    @property
+    def is_forking(self) -> bool:
+        """True while a fork waits for calls to end."""
+        return self._forking > 0
+
     def __enter__(self) -> None:
+        thread = threading.get_ident()
         with self._lock:
-            while self._forking:
+            while self._forking and thread not in self._inside:
                 self._changed.wait()
-            self._calls += 1
+            self._inside.append(thread)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         with self._lock:
-            self._calls -= 1
+            # The list is empty in a child that was forked inside the block.
+            if (thread := threading.get_ident()) in self._inside:
+                self._inside.remove(thread)
             if self._forking:
                 self._changed.notify_all()
-
-    def hand_over(self) -> None:
-        """Counts work that a call inside `with FORKS:` passes to another thread, which must then call `__exit__`."""
-        with self._lock:
-            self._calls += 1
 
     def run_unless_forking(self, action: Callable[[], None]) -> None:
         """Runs `action` as if in `with FORKS:`, but skips it during a fork, because a finalizer must not wait."""
         with self._lock:
             if self._forking:
                 return
-            self._calls += 1
+            self._inside.append(threading.get_ident())
         try:
             action()
         finally:
@@ -109,7 +115,7 @@ class Forks:
 
     def ends(self, stream: Any) -> None:
         """Makes the next fork cancel `stream`, a gRPC call that is only read inside `with FORKS:`."""
-        with self._changed:
+        with self._lock:
             self._streams.add(stream)
             late = self._forking > 0
         # Called without the lock, because gRPC runs the callback while holding its own lock.
@@ -117,8 +123,16 @@ class Forks:
         if late:
             stream.cancel()
 
+    def half_closes(self, stream: Any) -> None:
+        """Makes the next fork half-close `stream`, whose thread stays inside `with FORKS:` until the stream ends."""
+        with self._lock:
+            self._pipelined.add(stream)
+            late = self._forking > 0
+        if late:
+            stream.half_close()
+
     def _ended(self, stream: ref[Any]) -> None:
-        with self._changed:
+        with self._lock:
             if (alive := stream()) is not None:
                 self._streams.discard(alive)
             self._changed.notify_all()
@@ -146,7 +160,7 @@ class Forks:
         if self._idle_channel is None:
             self._idle_channel = grpc.insecure_channel("127.0.0.1:0")
 
-        with self._changed:
+        with self._lock:
             if self._registered:
                 return
             self._registered = True
@@ -158,28 +172,34 @@ class Forks:
             # or cancelled call can keep them in a reference cycle after the client is closed.
             self._collect_before_fork = False
             gc.collect()
-        with self._changed:
+        with self._lock:
             self._forking += 1
             self.count += 1
-            streams = list(self._streams)
+            streams, pipelined = list(self._streams), list(self._pipelined)
+        for stream in pipelined:
+            stream.half_close()
         for stream in streams:
             stream.cancel()
-        with self._changed:
+        with self._lock:
             if GRPC_FORK_SUPPORT or not self._staying:
                 self._changed.wait_for(self._is_still, None if GRPC_FORK_SUPPORT else WAIT_SECONDS)
 
     def _is_still(self) -> bool:
-        return self._calls == 0 and not (GRPC_FORK_SUPPORT and self._streams)
+        return not self._has_calls() and not (GRPC_FORK_SUPPORT and self._streams)
+
+    def _has_calls(self) -> bool:
+        # The forking thread's own entries are left by signal handlers that have interrupted `__enter__` or `__exit__`.
+        return any(thread != threading.get_ident() for thread in self._inside)
 
     def _after(self) -> None:
-        with self._changed:
+        with self._lock:
             self._forking -= 1
             self._changed.notify_all()
 
     def _in_child(self) -> None:
         self._renew()
-        self._broken = self._broken or NO_FORK_SUPPORT or self._calls > 0 or len(self._staying) > 0
-        self._calls = self._forking = 0
+        self._broken = self._broken or NO_FORK_SUPPORT or self._has_calls() or len(self._staying) > 0
+        self._inside, self._forking, self._pipelined = [], 0, WeakSet()
         self._parents += [follower._forked() for follower in self._followers]
 
         # gRPC's fork support closes inherited channels, so the child needs its own idle channel.

@@ -18,10 +18,13 @@ from typing import TYPE_CHECKING, Any
 import grpc
 import grpc.aio
 
+from kvstore._attempt import Attempt
+from kvstore._clock import grpc_timeout, monotonic
 from kvstore._fork import FORKS
 from kvstore._operations import GET_RING, Operation
 from kvstore._retry import may_be_retried
-from kvstore.errors import DeadlineExceeded, KvError, from_rpc
+from kvstore._workers import spawn
+from kvstore.errors import DeadlineExceeded, from_rpc
 
 if TYPE_CHECKING:
     from kvstore._routing import Router
@@ -40,10 +43,6 @@ CHECK_SECONDS = 2.0
 HEALTH, SERVING = "/grpc.health.v1.Health/Check", b"\x08\x01"
 
 
-class Superseded(Exception):
-    """Ends an attempt whose hedge has a final result."""
-
-
 def may_hedge(operation: Operation[Any]) -> bool:
     """True if a duplicate is harmless, even if it arrives after the call has returned."""
     if not operation.write:
@@ -51,34 +50,18 @@ def may_hedge(operation: Operation[Any]) -> bool:
     return operation.name in ("renew_leases", "revoke_lease") or bool(getattr(operation.request, "request_id", ""))
 
 
-class Wait:
-    """An attempt without a response."""
+def _hedge_failed(attempt: Attempt, failure: grpc.RpcError) -> None:
+    """Keeps the error of a hedge if another node would return the same."""
+    error = from_rpc(failure, write=attempt.operation.write)
+    if not may_be_retried(error) and not isinstance(error, DeadlineExceeded):
+        attempt.error = error
 
-    #: True once a second node may have received the request.
-    is_hedged = False
-    #: The final result of a hedge.
-    answer: Any = None
-    error: KvError | None = None
-    #: The future or the gRPC call that an asyncio attempt awaits.
-    pending: Any = None
 
-    def __init__(self, stub: Any, operation: Operation[Any], limit: float) -> None:
-        self.stub = stub
-        self.operation = operation
-        now = time.monotonic()
-        self.deadline = now + limit
-        #: The time of the next probe. Infinite during a probe or a hedge.
-        self.probe_at = now + PROBE_DELAY_SECONDS
-
-    def is_superseded(self) -> bool:
-        """True if a hedge has a final result."""
-        return self.answer is not None or self.error is not None
-
-    def hedge_failed(self, failure: grpc.RpcError) -> None:
-        """Keeps the error of a hedge if another node would return the same."""
-        error = from_rpc(failure, write=self.operation.write)
-        if not may_be_retried(error) and not isinstance(error, DeadlineExceeded):
-            self.error = error
+def _hedge_ended(attempt: Attempt) -> None:
+    if attempt.is_superseded():
+        attempt.supersede()
+    else:
+        attempt.probed_at = monotonic()
 
 
 class Hedger:
@@ -86,47 +69,50 @@ class Hedger:
 
     def __init__(self, router: Router[Any, Any]) -> None:
         self._router = router
-        self._waits: set[Wait] = set()
+        self._attempts: set[Attempt] = set()
+        #: Prevents further hedges of an attempt. A signal handler cannot interrupt a built-in method.
+        self.end = self._attempts.discard
         self._is_sweeping = False
         self._paused_until = 0.0
 
-    def begin(self, stub: Any, operation: Operation[Any], limit: float) -> Wait:
+    def begin(self, attempt: Attempt) -> None:
         """Registers an attempt, which must be passed to `end`."""
-        wait = Wait(stub, operation, limit)
         if self._router.has_several_nodes:
-            self._waits.add(wait)
+            self._attempts.add(attempt)
             if not self._is_sweeping:
                 self._start_sweeping()
-        return wait
-
-    def end(self, wait: Wait) -> None:
-        """Prevents further hedges of an attempt."""
-        self._waits.discard(wait)
 
     def pause(self) -> None:
         """Records that an attempt has succeeded before its hedge."""
-        self._paused_until = time.monotonic() + PAUSE_SECONDS
+        self._paused_until = monotonic() + PAUSE_SECONDS
 
     def _start_sweeping(self) -> None:
         raise NotImplementedError
 
-    def _take_due(self) -> list[Wait]:
+    def _take_due(self) -> list[Attempt]:
         """Returns the attempts whose nodes should be probed now."""
-        now = time.monotonic()
-        due = [wait for wait in list(self._waits) if max(wait.probe_at, self._paused_until) <= now]
-        for wait in due:
-            wait.probe_at = math.inf
-        return [wait for wait in due if may_hedge(wait.operation)]
+        now = monotonic()
+        if now < self._paused_until:
+            return []
 
-    def _send(self, wait: Wait, substitute: Any) -> Any:
+        due = [
+            attempt
+            for attempt in list(self._attempts)
+            if now - max(attempt.began_at, attempt.probed_at) >= PROBE_DELAY_SECONDS
+        ]
+        for attempt in due:
+            attempt.probed_at = math.inf
+        return [attempt for attempt in due if may_hedge(attempt.operation)]
+
+    def _send(self, attempt: Attempt, substitute: Any) -> Any:
         """Sends a hedge. Returns its response or its awaitable call, or `None` if the attempt has ended."""
         # The caller ends the attempt before it reads this flag, so no hedge is sent unnoticed.
-        wait.is_hedged = True
-        if wait not in self._waits or self._router.closed:
+        attempt.is_hedged = True
+        if attempt not in self._attempts or self._router.closed:
             return None
-        method = getattr(substitute, wait.operation.method)
-        left = wait.deadline - time.monotonic()
-        return method(wait.operation.request, timeout=left, metadata=self._router.metadata())
+        method = getattr(substitute, attempt.operation.method)
+        left = grpc_timeout(attempt.deadline - monotonic())
+        return method(attempt.operation.request, timeout=left, metadata=self._router.metadata(attempt.trace))
 
     def _health(self, stub: Any) -> Any:
         return stub.channel.unary_unary(HEALTH)
@@ -148,10 +134,10 @@ class LoopHedger(Hedger):
 
     def _sweep(self) -> None:
         self._is_sweeping = False
-        if self._waits and not self._router.closed:
+        if self._attempts and not self._router.closed:
             self._start_sweeping()
-            for wait in self._take_due():
-                self._spawn(self._hedge(wait))
+            for attempt in self._take_due():
+                self._spawn(self._hedge(attempt))
 
     def _spawn(self, work: Any) -> asyncio.Task[Any]:
         task: asyncio.Task[Any] = asyncio.create_task(work)
@@ -159,24 +145,20 @@ class LoopHedger(Hedger):
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _hedge(self, wait: Wait) -> None:
-        if wait.stub not in self._probes:
-            self._probes[wait.stub] = self._spawn(self._probe(wait.stub))
-            self._probes[wait.stub].add_done_callback(lambda _: self._probes.pop(wait.stub))
-        substitute = await self._probes[wait.stub]
+    async def _hedge(self, attempt: Attempt) -> None:
+        if attempt.stub not in self._probes:
+            self._probes[attempt.stub] = self._spawn(self._probe(attempt.stub))
+            self._probes[attempt.stub].add_done_callback(lambda _: self._probes.pop(attempt.stub))
+        substitute = await self._probes[attempt.stub]
 
         try:
-            if substitute is not None and (call := self._send(wait, substitute)) is not None:
-                wait.answer = await call
+            if substitute is not None and (call := self._send(attempt, substitute)) is not None:
+                attempt.answer = await call
         except grpc.RpcError as failure:
-            wait.hedge_failed(failure)
-
-        if not wait.is_superseded():
-            wait.probe_at = time.monotonic() + PROBE_DELAY_SECONDS
-        elif not isinstance(wait.pending, asyncio.Future):
-            wait.pending.cancel()
-        elif not wait.pending.done():
-            wait.pending.set_exception(Superseded())
+            _hedge_failed(attempt, failure)
+        except grpc.aio.UsageError:
+            pass  # A channel was closed meanwhile.
+        _hedge_ended(attempt)
 
     async def _probe(self, stub: Any) -> Any:
         """Returns the first other node that passes a health check, unless the node of `stub` responds before it."""
@@ -196,17 +178,14 @@ class LoopHedger(Hedger):
     async def _check(self, stub: Any) -> Any:
         """Returns `stub` if its node passes a health check."""
         try:
-            health = await self._health(stub)(b"", timeout=CHECK_SECONDS, metadata=self._router.headers)
+            health = await self._health(stub)(b"", timeout=grpc_timeout(CHECK_SECONDS), metadata=self._router.headers)
         except grpc.RpcError, grpc.aio.UsageError:
             return None
         return stub if health == SERVING else None
 
 
 class ThreadHedger(Hedger):
-    """Hedges in threads.
-
-    A blocking gRPC call cannot be cancelled, so a hedge with a final result closes the silent node's channel.
-    """
+    """Hedges in threads."""
 
     #: The sweeping thread exits after this many sweeps without an attempt.
     IDLE_SWEEPS = 20
@@ -225,7 +204,7 @@ class ThreadHedger(Hedger):
     def _spawn(self, work: Callable[..., None], *given: Any) -> bool:
         """Starts a thread. Returns false if the process has too many threads, or is exiting."""
         try:
-            threading.Thread(target=work, args=given, name="kvstore-hedge", daemon=True).start()
+            spawn(work, *given)
         except RuntimeError:
             return False
         return True
@@ -234,37 +213,26 @@ class ThreadHedger(Hedger):
         idle = 0
         while idle < self.IDLE_SWEEPS and not self._router.closed:
             time.sleep(SWEEP_SECONDS)
-            idle = 0 if self._waits else idle + 1
-            for wait in self._take_due():
-                self._spawn(self._hedge, wait)
-            self._interrupt_superseded()
+            idle = 0 if self._attempts else idle + 1
+            for attempt in self._take_due():
+                self._spawn(self._hedge, attempt)
 
-        self._is_sweeping = False
+        with self._lock:
+            self._is_sweeping = False
         # An attempt may have begun just before the flag was cleared.
-        if self._waits and not self._router.closed:
+        if self._attempts and not self._router.closed:
             self._start_sweeping()
 
-    def _interrupt_superseded(self) -> None:
-        """Closes the channels on which superseded attempts wait, unless that would repeat a call like a range delete."""
-        waits = list(self._waits)
-        stubs = {wait.stub for wait in waits if wait.is_superseded()}
-        for stub in stubs - {wait.stub for wait in waits if wait.operation.write and not may_hedge(wait.operation)}:
-            FORKS.run_unless_forking(self._router.discard(stub).close)
-
-    def _hedge(self, wait: Wait) -> None:
+    def _hedge(self, attempt: Attempt) -> None:
         try:
             with FORKS:
-                if (substitute := self._substitute_for(wait.stub)) is not None:
-                    wait.answer = self._send(wait, substitute)
+                if (substitute := self._substitute_for(attempt.stub)) is not None:
+                    attempt.answer = self._send(attempt, substitute)
         except grpc.RpcError as failure:
-            wait.hedge_failed(failure)
+            _hedge_failed(attempt, failure)
         except ValueError:
             pass  # A channel was closed meanwhile.
-
-        if wait.is_superseded():
-            self._interrupt_superseded()
-        else:
-            wait.probe_at = time.monotonic() + PROBE_DELAY_SECONDS
+        _hedge_ended(attempt)
 
     def _substitute_for(self, stub: Any) -> Any:
         own: Future[Any] = Future()
@@ -306,6 +274,6 @@ class ThreadHedger(Hedger):
             serves = not check.cancelled() and check.exception() is None and check.result() == SERVING
             results.put(stub if serves else None)
 
-        check = self._health(stub).future(b"", timeout=CHECK_SECONDS, metadata=self._router.headers)
+        check = self._health(stub).future(b"", timeout=grpc_timeout(CHECK_SECONDS), metadata=self._router.headers)
         check.add_done_callback(finished)
         return check

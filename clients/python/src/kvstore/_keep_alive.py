@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from kvstore._clock import monotonic
 from kvstore._fork import FORKS
 from kvstore._loops import check_loop
 from kvstore.errors import KvError, LeaseNotFound
@@ -53,7 +53,7 @@ class BaseLease:
     @property
     def time_left(self) -> float:
         """Seconds until the lease is lost unless it is renewed, or 0 if it is lost."""
-        left = self._sent + self.ttl - time.monotonic()
+        left = self._sent + self.ttl - monotonic()
         if left <= 0:
             self._expired = True
         return 0.0 if self._expired or self._stopped.is_set() else left
@@ -71,7 +71,7 @@ class BaseLease:
 
     def _delay(self) -> float:
         """Returns the seconds until the next renewal."""
-        delay = 0.0 if self._last_error else self._sent + self.ttl / 3 - time.monotonic()
+        delay = 0.0 if self._last_error else self._sent + self.ttl / 3 - monotonic()
         return min(delay, self.time_left)
 
     def _renew_now(self) -> None:
@@ -135,8 +135,8 @@ class Lease(BaseLease):
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lease is lost or `timeout` seconds have passed. Returns whether it is lost."""
-        end = math.inf if timeout is None else time.monotonic() + timeout
-        while (wait := min(self.time_left, end - time.monotonic())) > 0:
+        end = math.inf if timeout is None else monotonic() + timeout
+        while (wait := min(self.time_left, end - monotonic())) > 0:
             self._stopped.wait(wait)
         return self.lost
 
@@ -153,7 +153,7 @@ class Lease(BaseLease):
                 if not (timeout := self._renewal_timeout()):
                     return
 
-                sent = time.monotonic()
+                sent = monotonic()
                 try:
                     self._renewed(sent, self._client.renew_leases([self.id], timeout=timeout))
                 except KvError as error:
@@ -198,8 +198,8 @@ class AsyncLease(BaseLease):
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lease is lost or `timeout` seconds have passed. Returns whether it is lost."""
-        end = math.inf if timeout is None else time.monotonic() + timeout
-        while (wait := min(self.time_left, end - time.monotonic())) > 0:
+        end = math.inf if timeout is None else monotonic() + timeout
+        while (wait := min(self.time_left, end - monotonic())) > 0:
             check_loop(self._task.get_loop(), "lease")
             await asyncio.wait([self._task], timeout=wait)
         return self.lost
@@ -224,7 +224,7 @@ class AsyncLease(BaseLease):
 
             if not (timeout := self._renewal_timeout()):
                 return
-            sent = time.monotonic()
+            sent = monotonic()
             try:
                 self._renewed(sent, await self._client.renew_leases([self.id], timeout=timeout))
             except KvError as error:

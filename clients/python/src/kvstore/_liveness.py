@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
+from kvstore._clock import grpc_timeout
 from kvstore._endpoints import Headers
 from kvstore._fork import FORKS
 from kvstore.errors import DeadlineExceeded, from_rpc
@@ -53,7 +54,7 @@ class Liveness:
                 # gRPC raises ValueError if the client has just closed the channel.
                 with FORKS, suppress(ValueError):
                     try:
-                        stub.GetRing(GetRingRequest(), timeout=self._timeout, metadata=self._headers)
+                        stub.GetRing(GetRingRequest(), timeout=grpc_timeout(self._timeout), metadata=self._headers)
                     except grpc.RpcError as failure:
                         self._probe_failed(failure)
 
@@ -63,7 +64,7 @@ class Liveness:
             await asyncio.sleep(self._timeout / 2)
             if self._needs_probe():
                 try:
-                    await stub.GetRing(GetRingRequest(), timeout=self._timeout, metadata=self._headers)
+                    await stub.GetRing(GetRingRequest(), timeout=grpc_timeout(self._timeout), metadata=self._headers)
                 except grpc.RpcError as failure:
                     self._probe_failed(failure)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import math
 import re
-import time
 from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from kvstore import _arguments as arguments
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
+from kvstore._clock import monotonic
 from kvstore._entry import Entry
 from kvstore._keep_alive import RETRY_SECONDS
 from kvstore._operations import Operation
@@ -71,7 +71,7 @@ class Acquisition:
         call_timeout = client._timeout
         if not waits:
             timeout = call_timeout = call_timeout if timeout is None else timeout
-        self.deadline = math.inf if timeout is None else time.monotonic() + arguments.timeout(timeout)
+        self.deadline = math.inf if timeout is None else monotonic() + arguments.timeout(timeout)
         self._text = arguments.json_text("value", value)
         self._call_timeout = call_timeout
 
@@ -80,7 +80,7 @@ class Acquisition:
         #: This call's earlier leases. During an election, a put can be applied although both the put and the
         #: revocation time out. That key would block all waiters for a whole TTL.
         self.abandoned: deque[int] = deque(maxlen=ABANDONED_MAX)
-        self._started = time.monotonic()
+        self._started = monotonic()
         self._timeouts = 0
         self._warned = False
 
@@ -104,7 +104,7 @@ class Acquisition:
 
     def call_timeout(self) -> float:
         """Returns the timeout for the next call. Raises if the deadline has passed."""
-        left = self.deadline - time.monotonic()
+        left = self.deadline - monotonic()
         if left <= 0:
             raise DeadlineExceeded(f"timed out waiting for lock {self.name!r}", "DEADLINE_EXCEEDED")
         return min(left, self._call_timeout)
@@ -126,12 +126,12 @@ class Acquisition:
         endpoints = self._client._endpoints
         if error.code == "DEADLINE_EXCEEDED":
             self._timeouts += 1
-            if self._timeouts < len(endpoints):
+            if self._timeouts < endpoints.endpoint_count:
                 return True
 
         # A cluster that has responded before may be electing a leader, which takes less than its default lock TTL.
         reachable = endpoints.lock_ttl > 0 and not error._all_unreachable
-        return reachable and time.monotonic() - self._started < endpoints.lock_ttl
+        return reachable and monotonic() - self._started < endpoints.lock_ttl
 
 
 class HolderTracker:

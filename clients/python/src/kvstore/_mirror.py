@@ -2,11 +2,11 @@
 
 import inspect
 import threading
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from kvstore import _arguments as arguments
+from kvstore._clock import monotonic
 from kvstore._entry import Entry, decode_entry
 from kvstore._locking import LOGGER
 from kvstore._watch import Change, Watching
@@ -159,7 +159,7 @@ class Mirror:
             updates = [self._update(change) for change in self._pending]
         self._pending = []
         self._check_bounds()
-        self._visible, self.progress_time = self._latest, time.monotonic()
+        self._visible, self.progress_time = self._latest, monotonic()
 
         if self._options.on_change is None:
             return []

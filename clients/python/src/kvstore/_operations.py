@@ -29,6 +29,8 @@ _CONSISTENCY = {
     "lease": kv_pb2.CONSISTENCY_LEASE,
 }
 
+_STALE, _PINNED = _CONSISTENCY["stale"], (_CONSISTENCY["lease"], _CONSISTENCY["snapshot"])
+
 #: The replicas of a shard that may receive a call's first attempt. See `Router.spreading`.
 RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
 
@@ -44,6 +46,8 @@ UNSET = Unset.UNSET
 
 def expected_version(key: str, if_version: int | Unset | None, if_unchanged: Entry | Unset | None) -> int | None:
     """Returns the version that a write requires, or `None` for an unconditional write."""
+    if if_version is UNSET and if_unchanged is UNSET:
+        return None
     if if_version is None:
         raise TypeError("if_version is None; pass the result of a get as if_unchanged, which also covers a missing key")
     if isinstance(if_unchanged, Unset):
@@ -97,7 +101,7 @@ class Stats:
 
 @dataclass(slots=True)  # Never modified, but a frozen instance takes several times as long to create.
 class Operation[T]:
-    """One call. `name` is the field in a session request and, in CamelCase, the service method."""
+    """One call. `name` is the service method in snake_case."""
 
     name: str
     request: Message
@@ -110,6 +114,8 @@ class Operation[T]:
     policy: RoutePolicy = "leader-unless-busy"
     #: The reason, or the code of an error without a reason, that is a result and not a failure.
     missing: str | None = None
+    #: True if the transport must assign the request id, which may then be sequenced.
+    needs_id: bool = False
 
     def with_comment(self, comment: str | None) -> Operation[T]:
         """Adds a comment for the key history to a write's request, unless the comment is `None`."""
@@ -207,14 +213,13 @@ def put_raw(
 def _put(
     key: str, content: dict[str, Any], expiry: dict[str, Any], if_version: int | None, request_id: str | None
 ) -> Operation[int]:
-    request = kv_pb2.PutRequest(
-        key=arguments.text("key", key),
-        if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
-        request_id=new_request_id(request_id),
-        **content,
-        **expiry,
-    )
-    return Operation("put", request, _version, write=True, key=key)
+    # Setting only the fields that are present is faster than passing all of them to the constructor.
+    request = kv_pb2.PutRequest(key=arguments.text("key", key), **content, **expiry)
+    if if_version is not None:
+        request.if_version = arguments.number("if_version", if_version, 0, arguments.U64_MAX)
+    if request_id is not None:
+        request.request_id = arguments.text("request_id", request_id)
+    return Operation("put", request, _version, write=True, key=key, needs_id=request_id is None)
 
 
 def _version(response: Any) -> int:
@@ -253,15 +258,20 @@ def patch(
 
 def get(key: str, consistency: Consistency, pointer: str | None = None) -> Operation[Entry | None]:
     """Reads one key, or one part of its document."""
-    request = kv_pb2.GetRequest(
-        key=arguments.text("key", key),
-        consistency=_consistency(consistency),
-        pointer=arguments.optional_text("pointer", pointer),
-    )
-    convert = partial_entry if pointer else entry
-    return _read(
-        "get", request, lambda answer: None if answer is None else convert(answer), key, missing="KEY_NOT_FOUND"
-    )
+    request = kv_pb2.GetRequest()
+    request.key = arguments.text("key", key)
+    request.consistency = _consistency(consistency)
+    if pointer is not None:
+        request.pointer = arguments.text("pointer", pointer)
+    return _read("get", request, _partial_entry if pointer else _entry, key, missing="KEY_NOT_FOUND")
+
+
+def _entry(answer: Any) -> Entry | None:
+    return None if answer is None else entry(answer)
+
+
+def _partial_entry(answer: Any) -> Entry | None:
+    return None if answer is None else partial_entry(answer)
 
 
 def _read[T](
@@ -278,12 +288,10 @@ def _read[T](
     missing: str | None = None,
 ) -> Operation[T]:
     """Returns a read that is routed according to its consistency level."""
-    if request.consistency == kv_pb2.CONSISTENCY_STALE:
-        key = None
+    consistency = request.consistency
     # The leader holds the lease, and one node holds a snapshot's view for all pages.
-    pinned = request.consistency in (kv_pb2.CONSISTENCY_LEASE, kv_pb2.CONSISTENCY_SNAPSHOT)
-    policy: RoutePolicy = "leader" if pinned else "any-replica"
-    return Operation(name, request, decode, key=key, policy=policy, missing=missing)
+    policy: RoutePolicy = "leader" if consistency in _PINNED else "any-replica"
+    return Operation(name, request, decode, False, None if consistency == _STALE else key, policy, missing)
 
 
 def _lower_bound(
@@ -302,9 +310,11 @@ def delete(key: str, *, if_version: int | None = None, request_id: str | None = 
     request = kv_pb2.DeleteRequest(
         key=arguments.text("key", key),
         if_version=arguments.whole("if_version", if_version, arguments.U64_MAX),
-        request_id=new_request_id(request_id),
+        request_id=arguments.optional_text("request_id", request_id),
     )
-    return Operation("delete", request, lambda answer: bool(answer.deleted), write=True, key=key)
+    return Operation(
+        "delete", request, lambda answer: bool(answer.deleted), write=True, key=key, needs_id=request_id is None
+    )
 
 
 def delete_range(

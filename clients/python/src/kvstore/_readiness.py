@@ -4,11 +4,11 @@ This module does no I/O and does not sleep.
 """
 
 import math
-import time
 from collections.abc import Mapping
 from typing import Literal
 
 from kvstore import _arguments as arguments
+from kvstore._clock import monotonic
 from kvstore._retry import may_be_retried
 from kvstore.errors import DeadlineExceeded, KvError
 
@@ -23,7 +23,7 @@ class BuildWait:
     def __init__(self, kind: Literal["index", "policy"], name: str, timeout: float | None) -> None:
         self._kind = kind
         self._name = name
-        self._deadline = math.inf if timeout is None else time.monotonic() + arguments.timeout(timeout)
+        self._deadline = math.inf if timeout is None else monotonic() + arguments.timeout(timeout)
         self._delay = POLL_FIRST_SECONDS
 
     def delay(self) -> float:
@@ -34,7 +34,7 @@ class BuildWait:
 
     def time_left(self, longest: float) -> float:
         """Returns the seconds left, but at most `longest`. Raises if the deadline has passed."""
-        left = self._deadline - time.monotonic()
+        left = self._deadline - monotonic()
         if left <= 0:
             message = f"timed out waiting for {self._kind} {self._name!r}; its build continues"
             raise DeadlineExceeded(message, "DEADLINE_EXCEEDED", metadata={self._kind: self._name})

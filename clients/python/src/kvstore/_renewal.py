@@ -1,28 +1,46 @@
-"""Retires channels when the certificates change, because a gRPC channel keeps the credentials it was created with."""
+"""Retires channels when the certificates or the connect timeout change, because a gRPC channel keeps its settings."""
 
 from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import grpc.aio
 
 from kvstore._fork import FORKS
 from kvstore._security import Security
+from kvstore.errors import KvError, is_slow_handshake
 
-if TYPE_CHECKING:
-    from kvstore._streams import Slot
+
+class ConnectLimit:
+    """A client's connect timeout, which starts short so that calls leave a dead host quickly.
+
+    It is extended once every endpoint has been unreachable, if one of them accepted a connection but was slow to
+    complete the handshake.
+    """
+
+    def __init__(self) -> None:
+        self.is_extended = False
+        self._unreachable: set[int] = set()
+        self._has_slow_endpoint = False
+
+    def connect_failed(self, endpoint: int, endpoints: int, error: KvError) -> None:
+        """Records that there was no connection to one of `endpoints` endpoints."""
+        self._unreachable.add(endpoint)
+        self._has_slow_endpoint |= is_slow_handshake(error)
+        self.is_extended = self._has_slow_endpoint and len(self._unreachable) == endpoints
 
 
 class Renewal[C]:
-    """Tracks the certificates of a set of channels, and the channels that earlier certificates have left behind.
+    """Tracks the settings of a set of channels, and the channels that were replaced.
 
     Every call holds its stub, so a retired channel has no calls once its stub is freed. The owner's lock guards changes.
     """
 
-    def __init__(self, security: Security | None) -> None:
+    def __init__(self, security: Security | None, limit: ConnectLimit) -> None:
+        self._limit = limit
+        self._was_extended = limit.is_extended
         self._security = security
         #: The files just before the current channels were opened.
         self.files = security.files() if security else None
@@ -30,14 +48,19 @@ class Renewal[C]:
         self._closing: set[asyncio.Task[None]] = set()
 
     def is_due(self) -> bool:
-        """True if the current channels have outdated certificates."""
+        """True if the current channels have outdated settings."""
+        if self._limit.is_extended is not self._was_extended:
+            return True
         return self._security is not None and self._security.files() != self.files
 
-    def retire(self, channels: list[tuple[C, Any]]) -> None:
-        """Takes over the current channels with their stubs, and closes the unused channels of earlier renewals."""
-        assert self._security is not None
-        self.files = self._security.files()
+    def renew(self, channels: list[tuple[C, Any]]) -> None:
+        """Retires all current channels."""
+        self._was_extended = self._limit.is_extended
+        self.files = self._security.files() if self._security else None
+        self.retire(channels)
 
+    def retire(self, channels: list[tuple[C, Any]]) -> None:
+        """Takes over channels with their stubs, and closes the unused channels that were retired earlier."""
         earlier = self._retired
         self._retired = [(channel, weakref.ref(stub)) for channel, stub in channels]
         for channel, stub in earlier:
@@ -60,41 +83,3 @@ class Renewal[C]:
         else:
             # If a fork prevents this, gRPC closes the channel when it is freed.
             FORKS.run_unless_forking(channel.close)
-
-
-class Handover:
-    """Moves a session to a new stream after a renewal, because the node ends a stream when its certificate expires.
-
-    The session half-closes the old stream, and holds later operations back until all earlier operations have their
-    responses. That preserves their order without a retry.
-    """
-
-    def __init__(self, slot: Slot[Any] | None) -> None:
-        #: `None` if the session must not move, for example because it has lost operations.
-        self.slot = slot
-        #: During a handover, the id of the last operation on the old stream.
-        self.last_sent: int | None = None
-
-    def is_due(self) -> bool:
-        """True if a handover should begin."""
-        return self.last_sent is None and self.slot is not None and self.slot.is_outdated()
-
-    def was_sent(self, number: int) -> bool:
-        """False if the operation with this id is held back."""
-        return self.last_sent is None or number <= self.last_sent
-
-    def complete(self, in_flight: Iterable[int], open_stream: Callable[[Any, Callable[[], None]], None]) -> bool:
-        """Handles the end of a stream. Returns true if `open_stream` has opened a successor with a new slot's stub."""
-        if any(map(self.was_sent, in_flight)):
-            self.slot = None
-        if self.slot is None or self.last_sent is None:
-            return False
-
-        try:
-            self.slot = self.slot.successor()
-            open_stream(self.slot.stub, self.slot.release)
-        except RuntimeError, ValueError:  # The client was closed.
-            self.slot = None
-            return False
-        self.last_sent = None
-        return True

@@ -5,11 +5,10 @@ This module does no I/O and does not sleep.
 
 import math
 import random
-import time
 from collections.abc import Callable
 
-from kvstore import _arguments as arguments
-from kvstore.errors import KvError, OutcomeUnknown, Overloaded, Unavailable
+from kvstore._clock import monotonic
+from kvstore.errors import KvError, OutcomeUnknown, Overloaded, Unavailable, is_slow_handshake
 
 RETRIES_MAX = 10
 WAIT_FIRST_SECONDS = 0.05
@@ -59,7 +58,16 @@ class StallLimit:
 
 
 class Attempts:
-    """The attempts of one call."""
+    """The attempts of one call. Most calls have one, so the state of retries starts as class attributes."""
+
+    _retries = 0
+    #: The endpoints without a connection. `None` once a node has been reached, because it may soon return.
+    _unreachable: frozenset[int] | None = frozenset()
+    _unknown: OutcomeUnknown | None = None
+    #: Without `failover`, one attempt may use the whole timeout.
+    _stall: StallLimit | None = None
+    #: True if the last `limit` ended before the deadline.
+    _shortened = False
 
     def __init__(
         self,
@@ -67,34 +75,29 @@ class Attempts:
         *,
         endpoints: int = 1,
         failover: bool = False,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = monotonic,
         jitter: Callable[[], float] = random.random,
     ) -> None:
         self._clock = clock
         self._jitter = jitter
-        timeout = arguments.timeout(timeout)
         self._begun = clock()
         self._deadline = self._begun + timeout
-        self._retries = 0
         self._endpoints = endpoints
-        #: The endpoints without a connection. `None` once something was sent: its node may soon
-        #: return.
-        self._unreachable: set[int] | None = set()
-        self._unknown: OutcomeUnknown | None = None
-        #: Without `failover`, one attempt may use the whole timeout.
-        self._stall = StallLimit(timeout, endpoints if failover else 1)
-        #: True if the last `limit` ended before the deadline.
-        self._shortened = False
+        if failover:
+            self._stall = StallLimit(timeout, endpoints)
 
     def limit(self) -> float:
         """Returns the seconds to wait for the next response."""
         left = self.time_left()
+        if self._stall is None:
+            return left
         self._shortened = self._stall.seconds < left
         return min(left, self._stall.seconds)
 
     def time_left(self) -> float:
         """Seconds until the deadline."""
-        return max(0.0, self._deadline - self._clock())
+        left = self._deadline - self._clock()
+        return left if left > 0 else 0.0
 
     def hedged_write(self) -> None:
         """Records that two nodes may have received a write, so that an error of either node decides nothing."""
@@ -110,7 +113,7 @@ class Attempts:
         if isinstance(error, OutcomeUnknown):
             self._unknown = error
 
-        if self._shortened and error.code == "DEADLINE_EXCEEDED" and self.time_left() > 0:
+        if self._stall and self._shortened and error.code == "DEADLINE_EXCEEDED" and self.time_left() > 0:
             self._stall.exceeded()
             self._unreachable = None
             return 0.0
@@ -131,10 +134,10 @@ class Attempts:
 
         The result is infinite unless all endpoints are unreachable. The last attempt is made when this time runs out.
         """
-        if not error.unsent:
+        if not error.unsent or is_slow_handshake(error):
             self._unreachable = None
         elif self._unreachable is not None and isinstance(asked, int):
-            self._unreachable.add(asked)
+            self._unreachable |= {asked}
         if self._unreachable is None or len(self._unreachable) < self._endpoints:
             return math.inf
         return self._begun + UNREACHABLE_SECONDS - self._clock()

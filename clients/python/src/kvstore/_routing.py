@@ -19,23 +19,27 @@ disabled.
 import asyncio
 import math
 import random
-import threading
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, cast
+from weakref import WeakSet
 
 import grpc
 import grpc.aio
 import xxhash
 
+from kvstore._clock import grpc_timeout, monotonic
 from kvstore._endpoints import Endpoints, Headers
 from kvstore._fork import FORKS
 from kvstore._hedging import HEALTH, SERVING, Hedger, LoopHedger, ThreadHedger
+from kvstore._hook import TRACE_HEADERS, Trace
 from kvstore._locking import advertised_ttl
+from kvstore._multiplex import Stream
 from kvstore._operations import Operation
-from kvstore._pipeline import is_gathering
+from kvstore._renewal import ConnectLimit
+from kvstore._request_ids import RequestIds
 from kvstore._retry import may_be_retried
 from kvstore._security import Security, is_private
+from kvstore._workers import Workers, spawn
 from kvstore.errors import DeadlineExceeded, KvError, Overloaded, from_rpc
 from kvstore.v1.kv_pb2 import GetRingRequest, GetRingResponse, KeyGroups
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
@@ -124,9 +128,10 @@ class Router[C, S](Endpoints[C, S]):
         headers: Headers = (),
         security: Security | None = None,
         has_own_ca: bool = False,
-        clock: Callable[[], float] = time.monotonic,
+        limit: ConnectLimit | None = None,
+        clock: Callable[[], float] = monotonic,
     ) -> None:
-        super().__init__(endpoints, connect, stub, headers, security, has_own_ca=has_own_ca)
+        super().__init__(endpoints, connect, stub, headers, security, has_own_ca=has_own_ca, limit=limit)
         self._clock = clock
         self._routes = route and len({secure for _, secure in self._addresses}) == 1
         #: The default TTL of locks, from the last GetRing response, or 0 before the first.
@@ -134,7 +139,7 @@ class Router[C, S](Endpoints[C, S]):
         self._forget()
 
     def _forget(self) -> None:
-        """Forgets the ring."""
+        """Forgets the ring, and everything else that belongs to one process or event loop."""
         self._ring: Ring | None = None
         #: The nodes that are connected and passed their health check, by address.
         self._healthy: dict[str, S] = {}
@@ -142,6 +147,8 @@ class Router[C, S](Endpoints[C, S]):
         self._random = random.Random()
         #: One token for each write in flight. Unlike a counter, a set needs no lock and can be reset after a fork.
         self._writes: set[object] = set()
+        #: Ends the call that `begin_call` has counted, if any. A signal handler cannot interrupt a built-in method.
+        self.end_call = self._writes.discard
         #: For each unused channel, the time when it became unused.
         self._unused: dict[tuple[str, bool], float] = {}
         #: True if the ring should be refreshed as soon as possible.
@@ -152,8 +159,11 @@ class Router[C, S](Endpoints[C, S]):
         #: The time of the next periodic refresh.
         self._old = math.inf
         #: True if a call has another node to be hedged at.
-        self.has_several_nodes = len(self) > 1
+        self.has_several_nodes = self.endpoint_count > 1
         self.hedger = self.HEDGER(self)
+        self.request_ids = RequestIds()
+        #: The `Multiplex` streams that may be running.
+        self.streams: WeakSet[Stream] = WeakSet()
 
     def begin_call(self, operation: Operation[Any], token: object) -> bool:
         """Counts a write as in flight until `end_call(token)`. Returns whether any replica may receive the call."""
@@ -162,19 +172,15 @@ class Router[C, S](Endpoints[C, S]):
         self._writes.add(token)
         return len(self._writes) > LEADER_WRITES_MAX and self._ring is not None and len(self._ring.leaders) == 1
 
-    def end_call(self, token: object) -> None:
-        """Ends the call that `begin_call` has counted, if any."""
-        self._writes.discard(token)
-
     def target(self, key: str | None, spread: bool = False) -> tuple[int | str, S, bool]:
         """Returns any healthy replica of `key` if `spread` is true, or else its leader, or else an endpoint.
 
         The values are the node's address or the endpoint's number, its stub, and whether the node is a follower.
         """
-        FORKS.check()
         if self._renewal.is_due():
             self._renew()
         if self._wanted or self._clock() >= self._old:
+            FORKS.check()
             self._begin()
         ring = self._ring
         if key is not None and ring is not None:
@@ -187,30 +193,43 @@ class Router[C, S](Endpoints[C, S]):
 
     def _any_replica(self, replicas: tuple[str, ...]) -> str | None:
         """Returns a healthy replica that is about to receive a shared message, or else a random one."""
+        if len(replicas) == 1:
+            return replicas[0] if replicas[0] in self._healthy else None
+
         for address in replicas:
-            if is_gathering(self._healthy.get(address)):
+            stub: Any = self._healthy.get(address)
+            if stub is not None and stub.pipeline.is_gathering():
                 return address
 
         healthy = [address for address in replicas if address in self._healthy]
         return self._random.choice(healthy) if healthy else None
 
     def _renew(self) -> None:
-        """Replaces the channels, so that new calls use the current certificates."""
-        with self._lock:
+        """Replaces the channels, so that new calls use the current settings."""
+        FORKS.check()
+        with FORKS, self._lock:
             if self._renewal.is_due() and not self.closed:
-                self._renewal.retire(list(self._open.values()))
+                self._renewal.renew(list(self._open.values()))
                 self._open = {}
                 self._healthy = {address: self._at((address, self.secure))[1] for address in self._healthy}
 
-    def metadata(self) -> Headers:
-        """Returns the headers of a call: the caller's, and the known epoch."""
-        return self.headers if self._ring is None else self.headers + self._ring.metadata
+    def metadata(self, trace: Trace = ()) -> Headers:
+        """Returns the headers of a unary call: the client's, the call's trace context, and the known epoch."""
+        headers = self.headers
+        if trace:
+            headers = (*(header for header in headers if header[0] not in TRACE_HEADERS), *trace)
+        return headers if self._ring is None else headers + self._ring.metadata
 
     def heard(self, *metadata: Iterable[Any] | None) -> None:
         """Checks response metadata for a different ring epoch."""
         for name, value in (item for part in metadata for item in part or ()):
-            if name == EPOCH_KEY and self._ring is not None and value != self._ring.metadata[0][1]:
-                self._wanted = True
+            if name == EPOCH_KEY:
+                self.heard_epoch(value)
+
+    def heard_epoch(self, epoch: str) -> None:
+        """Notes the epoch of a node's ring."""
+        if self._ring is not None and epoch != self._ring.metadata[0][1]:
+            self._wanted = True
 
     def failed(self, asked: int | str, error: KvError) -> None:
         """Notes that a node returned by `target` or `current` failed a call with `error`."""
@@ -239,13 +258,13 @@ class Router[C, S](Endpoints[C, S]):
             self._healthy = {address: stub for address, stub in self._healthy.items() if stub is not silent}
             self._wanted |= self._ring is not None
 
-    def discard(self, stub: Any) -> Any:
-        """Makes later calls open a new channel instead of that of `stub`, and returns the old channel to close."""
+    def reconnect(self, stub: S) -> None:
+        """Makes later calls open a new connection instead of using that of `stub`. Calls in flight continue."""
         with self._lock:
-            stub.is_discarded = True
-            self._open = {address: pair for address, pair in self._open.items() if pair[1] is not stub}
-            self._healthy = {address: other for address, other in self._healthy.items() if other is not stub}
-        return stub.channel
+            if replaced := [pair for pair in self._open.values() if pair[1] is stub]:
+                self._healthy = {address: other for address, other in self._healthy.items() if other is not stub}
+                self._open = {address: pair for address, pair in self._open.items() if pair[1] is not stub}
+                self._renewal.retire(replaced)
 
     def _forked(self) -> object:
         """See `Endpoints`."""
@@ -263,8 +282,12 @@ class Router[C, S](Endpoints[C, S]):
             now = self._clock()
             if self.closed or self._learning or not (self._wanted or now >= self._old) or now < self._not_before:
                 return
-            self._learning = True
-        self._start()
+            try:
+                self._learning = True
+                self._start()
+            except BaseException:
+                self._learning = False
+                raise
 
     def _start(self) -> None:
         """Runs `_learn` in the background."""
@@ -282,7 +305,7 @@ class Router[C, S](Endpoints[C, S]):
             self._ring, self._wanted, self._old = ring, False, now + RING_KEPT_SECONDS
             used = list(filter(self._may_be_asked, dict.fromkeys(ring.addresses())))[:NODES_MAX]
             self._healthy = {address: stub for address, stub in self._healthy.items() if address in used}
-            self.has_several_nodes = max(len(self), len(used)) > 1
+            self.has_several_nodes = max(self.endpoint_count, len(used)) > 1
             # Keep them open for a while, because calls may be in flight.
             unused = [at for at in self._open if at not in self._addresses and at[0] not in used]
             self._unused = {at: self._unused.get(at, now) for at in unused}
@@ -307,8 +330,16 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
 
     HEDGER = ThreadHedger
 
+    def _forget(self) -> None:
+        super()._forget()
+        self.workers = Workers()
+
     def _start(self) -> None:
-        threading.Thread(target=self._learn, name="kvstore-ring", daemon=True).start()
+        # Routing is optional, so a call does not fail because the process has too many threads, or is exiting.
+        try:
+            spawn(self._learn)
+        except RuntimeError:
+            self._learning = False
 
     def _learn(self) -> None:
         try:
@@ -316,7 +347,7 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
                 connecting, closing = self._learned(self._ask())
             with FORKS:
                 checks = {
-                    address: _health(channel).future(b"", timeout=CONNECT_SECONDS, metadata=self.headers)
+                    address: _health(channel).future(b"", timeout=grpc_timeout(CONNECT_SECONDS), metadata=self.headers)
                     for address, (channel, _) in connecting.items()
                 }
                 for address, check in checks.items():
@@ -324,7 +355,7 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
                 for channel in closing:
                     channel.close()
         except ValueError:
-            self._wanted = True  # A hedge or the client has closed a channel.
+            self._wanted = True  # A channel was closed meanwhile.
         except Exception:
             # Closing the client may close the channels during a refresh.
             if not self.closed:
@@ -335,7 +366,9 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
     def _ask(self) -> Ring | None:
         number, stub = self.current()
         try:
-            answer, call = stub.GetRing.with_call(GetRingRequest(), timeout=RING_SECONDS, metadata=self.headers)
+            answer, call = stub.GetRing.with_call(
+                GetRingRequest(), timeout=grpc_timeout(RING_SECONDS), metadata=self.headers
+            )
             self.lock_ttl = advertised_ttl(call.initial_metadata())
             return Ring(answer)
         except grpc.RpcError as failure:
@@ -370,13 +403,14 @@ class LoopRouter[S](Router[grpc.aio.Channel, S]):
         return self._take_channels()
 
     def _start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._learn())
+        # An eager task would take the lock that the caller holds.
+        self._task = asyncio.Task(self._learn(), loop=asyncio.get_running_loop())
 
     async def _learn(self) -> None:
         try:
             connecting, closing = self._learned(await self._ask())
             checks = {
-                address: _health(channel)(b"", timeout=CONNECT_SECONDS, metadata=self.headers)
+                address: _health(channel)(b"", timeout=grpc_timeout(CONNECT_SECONDS), metadata=self.headers)
                 for address, (channel, _) in connecting.items()
             }
             for address, check in checks.items():
@@ -393,7 +427,7 @@ class LoopRouter[S](Router[grpc.aio.Channel, S]):
     async def _ask(self) -> Ring | None:
         number, stub = self.current()
         try:
-            call = cast(Any, stub).GetRing(GetRingRequest(), timeout=RING_SECONDS, metadata=self.headers)
+            call = cast(Any, stub).GetRing(GetRingRequest(), timeout=grpc_timeout(RING_SECONDS), metadata=self.headers)
             answer = await call
             self.lock_ttl = advertised_ttl(await call.initial_metadata())
             return Ring(answer)

@@ -2,9 +2,9 @@
 
 import math
 from collections import deque
-from time import monotonic
 from typing import Any
 
+from kvstore._clock import monotonic
 from kvstore._entry import Entry
 from kvstore._operations import Operation
 from kvstore._pages import Walk

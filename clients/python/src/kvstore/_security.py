@@ -16,7 +16,6 @@ import ipaddress
 import os
 import re
 import ssl
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -27,6 +26,7 @@ from urllib.parse import urlsplit
 import grpc
 
 from kvstore._arguments import wrong_type
+from kvstore._clock import monotonic, wall_time
 
 VARIABLE = "KVSTORE_SECURITY_DIR"
 CA, CERTIFICATE, KEY, TOKEN = "ca.crt", "tls.crt", "tls.key", "token"
@@ -57,7 +57,7 @@ class TlsFiles(NamedTuple):
 class Security:
     """A client's security directory."""
 
-    def __init__(self, directory: Path, *, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, directory: Path, *, clock: Callable[[], float] = monotonic) -> None:
         self.directory = directory
         self._clock = clock
         if not directory.is_dir():
@@ -96,7 +96,7 @@ class Security:
     def expiry(self) -> str | None:
         """Returns a message that names the certificate's file if the certificate in use has expired."""
         certificate = self._files.certificate
-        if certificate is None or (end := validity_of(certificate)[1]) >= datetime.now(UTC):
+        if certificate is None or (end := validity_of(certificate)[1]) >= _now():
             return None
         return (
             f"{self.directory / CERTIFICATE} expired at {end:%Y-%m-%dT%H:%M:%SZ}; replace it and tls.key with a valid"
@@ -126,7 +126,7 @@ class Security:
             return bool(self._token)
 
         # A valid certificate stays until its successor is valid.
-        return validity_of(files.certificate)[0] <= datetime.now(UTC) or self.expiry() is not None
+        return validity_of(files.certificate)[0] <= _now() or self.expiry() is not None
 
     def _read_files(self) -> TlsFiles:
         is_required = self._read(PRESENT) is not None
@@ -150,7 +150,7 @@ class Security:
             raise self._unfit(CERTIFICATE, "is missing, but tls.key exists")
         end = self._check_certificates(CERTIFICATE, certificate)
         self._check_key(key)
-        if end < datetime.now(UTC):
+        if end < _now():
             raise self._unfit(CERTIFICATE, f"expired on {end:%Y-%m-%d}; renew it with kvstore cert create --renew")
 
     def _check_certificates(self, name: str, pem: bytes) -> datetime:
@@ -262,6 +262,10 @@ def validity_of(pem: bytes) -> tuple[datetime, datetime]:
     start = content(content(at)[0])
     end = content(start[1])
     return _time_of(der[slice(*start)]), _time_of(der[slice(*end)])
+
+
+def _now() -> datetime:
+    return datetime.fromtimestamp(wall_time(), UTC)
 
 
 def _time_of(encoded: bytes) -> datetime:

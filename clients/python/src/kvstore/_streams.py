@@ -12,7 +12,7 @@ from typing import Any
 from weakref import WeakSet
 
 from kvstore._fork import FORKS
-from kvstore._renewal import Renewal
+from kvstore._renewal import ConnectLimit, Renewal
 from kvstore._security import Security
 
 #: The lowest stream limit that RFC 9113 recommends, and the default of many proxies.
@@ -55,9 +55,11 @@ class _PooledChannel[C, S]:
 class StreamPool[C, S]:
     """Assigns each stream to a channel that has capacity for it."""
 
-    def __init__(self, connect: Callable[[str, bool], C], stub: Callable[[C], S], security: Security | None) -> None:
+    def __init__(
+        self, connect: Callable[[str, bool], C], stub: Callable[[C], S], security: Security | None, limit: ConnectLimit
+    ) -> None:
         self.security = security
-        self.renewal: Renewal[C] = Renewal(security)
+        self.renewal: Renewal[C] = Renewal(security, limit)
         self._connect, self._stub = connect, stub
         self._lock = threading.Lock()
         self._open: dict[tuple[str, bool], list[_PooledChannel[C, S]]] = {}
@@ -70,7 +72,7 @@ class StreamPool[C, S]:
             if self._closed:
                 raise RuntimeError("the client is closed")
             if self.renewal.is_due():
-                self.renewal.retire([(each.channel, each.stub) for pool in self._open.values() for each in pool])
+                self.renewal.renew([(each.channel, each.stub) for pool in self._open.values() for each in pool])
                 self._open = {}
 
             channels = self._open.setdefault(address, [])

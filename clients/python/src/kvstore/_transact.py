@@ -8,7 +8,6 @@ import asyncio
 import inspect
 import random
 import threading
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -18,6 +17,7 @@ from kvstore import _arguments as arguments
 from kvstore import _deferred as deferred
 from kvstore import _txn as txn
 from kvstore._arguments import Ttl
+from kvstore._clock import monotonic
 from kvstore._entry import Entry, inherit_types, text_to_put
 from kvstore._operations import Operation
 from kvstore._txn import TxnResult
@@ -298,11 +298,7 @@ class Runs:
     """Tracks the runs of one function under one deadline. It does no I/O and does not sleep."""
 
     def __init__(
-        self,
-        timeout: float,
-        *,
-        clock: Callable[[], float] = time.monotonic,
-        jitter: Callable[[], float] = random.random,
+        self, timeout: float, *, clock: Callable[[], float] = monotonic, jitter: Callable[[], float] = random.random
     ) -> None:
         self._clock = clock
         self._jitter = jitter

@@ -3,29 +3,37 @@
 from __future__ import annotations
 
 import math
+import queue
+import sys
 import time
 from collections.abc import Generator
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
 from kvstore import _green as green
+from kvstore._attempt import ThreadAttempt
 from kvstore._channels import Stub
+from kvstore._clock import grpc_timeout, monotonic
 from kvstore._entry import Entry
 from kvstore._fork import FORKS
-from kvstore._locking import advertised_ttl
+from kvstore._hook import Trace
+from kvstore._multiplex_io import ThreadStream
 from kvstore._operations import GET_RING, Operation, Pages
+from kvstore._outcome import attempt_failed, error_of, unary_succeeded
 from kvstore._pages import Walk
-from kvstore._pipeline import RESPONSES, PipelinedError, ThreadPipeline, is_instrumented, response_of
+from kvstore._pipeline import PARSERS
 from kvstore._retry import Attempts
 from kvstore._scan import Scan
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import ThreadWatchdog
-from kvstore.errors import DeadlineExceeded, KvError, from_rpc, from_transport, metadata_of
+from kvstore.errors import KvError, Unavailable, from_rpc, from_transport
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 if TYPE_CHECKING:
     from kvstore._client import Client
+    from kvstore._routing import Router, ThreadRouter
 
 
 #: A gRPC client interceptor.
@@ -37,94 +45,91 @@ def new_stub(channel: grpc.Channel) -> KvServiceStub:
 
 
 def new_pipelining_stub(channel: grpc.Channel) -> KvServiceStub:
-    # Under gevent, each stream would occupy a thread of its pool.
-    is_unary = is_instrumented() or green.is_cooperative()
-    return Stub(channel, None if is_unary else ThreadPipeline(channel))
+    if green.streams_block():
+        return Stub(channel)
+    if green.is_cooperative():
+        green.reserve_thread(channel)
+    return Stub(channel, ThreadStream)
 
 
-def retry[T](client: Client, operation: Operation[T], timeout: float | None, spread: bool) -> T:
-    """Sends a unary call until it succeeds or the retry policy gives up."""
+def retry[T](router: ThreadRouter, operation: Operation[T], timeout: float, trace: Trace) -> T:
+    """Sends a call until it succeeds or the retry policy gives up."""
     # Only GetRing is so cheap that a slow response suggests a frozen node.
-    failover = operation is GET_RING
-    attempts = Attempts(
-        client._timeout if timeout is None else timeout, endpoints=len(client._endpoints), failover=failover
-    )
+    attempts = Attempts(timeout, endpoints=router.endpoint_count, failover=operation is GET_RING)
+    id_slot = router.request_ids.assign(operation.request) if operation.needs_id else None
     key = operation.key
-    while True:
-        with FORKS:
-            asked, stub, follower = client._endpoints.target(key, spread)
-            # After a follower, retry at the leader, and after the leader at the endpoints.
-            key, spread = key if follower else None, False
+    stub: Any
+    try:
+        spread = router.begin_call(operation, attempts)
+        while True:
+            asked, stub, follower = router.target(key, spread)
             # Keep half of the time for the leader, so that a frozen or lagging follower fails no call.
             limit = attempts.time_left() / 2 if follower else attempts.limit()
-            hedger = client._endpoints.hedger
-            wait = hedger.begin(stub, operation, limit)
+            attempt = ThreadAttempt(stub, operation, limit, trace, queue.SimpleQueue())
+            hedger = router.hedger
             try:
-                answer = _attempt(client, stub, operation, limit)
-                if wait.is_hedged:
-                    hedger.pause()
-                return operation.decode(answer)
-            except PipelinedError as failure:
-                error = failure.error
-            except grpc.RpcError as failure:
-                client._endpoints.heard(*metadata_of(failure))
-                error = from_rpc(failure, write=operation.write)
-            except ValueError as failure:
-                if client._endpoints.closed:
-                    # The client was closed just now, before anything was sent.
-                    raise RuntimeError("the client is closed") from failure
-                if not cast(Stub, stub).is_discarded or "closed channel" not in str(failure):
-                    raise
-                error = from_transport("the connection was closed", write=operation.write)
+                hedger.begin(attempt)
+                reply = None
+                # Python has stopped a stream's threads by the time that it runs the last finalizers.
+                if not sys.is_finalizing() and stub.pipeline.submit(
+                    attempt, operation.request, attempt.began_at, router
+                ):
+                    reply = attempt.wait()
+                if type(reply) is bytes:
+                    answer = PARSERS[attempt.method](reply)
+                else:
+                    answer, reply = _unary(router, attempt) if reply is None else (None, reply)
             finally:
-                hedger.end(wait)
+                attempt.is_abandoned = True
+                hedger.end(attempt)
 
-        if wait.answer is not None:
-            return operation.decode(wait.answer)
-        if wait.is_hedged and operation.write:
-            attempts.hedged_write()
-        error = wait.error or error
-        if (error.reason or error.code) == operation.missing:
-            return operation.decode(None)
-        client._endpoints.failed(asked, error)
-        if client._endpoints.closed:
-            raise error
-        if not (follower and isinstance(error, DeadlineExceeded)):
-            time.sleep(attempts.wait_after(error, asked))
+            if answer is None:
+                answer = attempt.answer
+            elif attempt.is_hedged:
+                hedger.pause()
+            if answer is not None:
+                if id_slot is not None:
+                    id_slot.release()
+                return operation.decode(answer)
 
-
-def _attempt(client: Client, stub: Any, operation: Operation[Any], limit: float) -> Any:
-    """Sends a call once: in a shared message if other calls are in flight, and otherwise as a unary RPC."""
-    pipeline: ThreadPipeline | None = stub.pipeline if operation.method in RESPONSES else None
-    if pipeline is None:
-        return _unary(client, stub, operation, limit)[0]
-
-    pipeline.in_flight.append(None)
-    try:
-        if (request := pipeline.encode(operation)) is not None:
-            deadline = time.monotonic() + limit
-            reply = pipeline.call(operation.method, request, deadline, client._endpoints)
-            if reply is not None:
-                return response_of(reply, operation)
-            limit = deadline - time.monotonic()
-
-        answer, metadata = _unary(client, stub, operation, limit)
-        pipeline.observe(metadata)
-        return answer
+            error = error_of(router, attempt, reply)
+            if (error.reason or error.code) == operation.missing:
+                return operation.decode(None)
+            time.sleep(attempt_failed(router, attempts, attempt, error, asked, follower))
+            # After a follower, retry at the leader, and after the leader at the endpoints.
+            key, spread = key if follower else None, False
     finally:
-        pipeline.in_flight.pop()
+        router.end_call(attempts)
 
 
-def _unary(client: Client, stub: Any, operation: Operation[Any], limit: float) -> tuple[Any, Any]:
-    """Returns the response and its headers."""
-    method = getattr(stub, operation.method).with_call
-    answer, call = method(operation.request, timeout=limit, metadata=client._endpoints.metadata())
+def _unary(router: ThreadRouter, attempt: ThreadAttempt) -> tuple[Any, Any]:
+    """Sends an attempt as its own RPC. Returns the response or the failure."""
+    router.workers.run(partial(_send_unary, router, attempt))
+    reply = attempt.wait()
+    if isinstance(reply, tuple):
+        unary_succeeded(router, attempt, reply[1])
+        return reply[0], None
 
-    metadata = call.initial_metadata()
-    client._endpoints.heard(metadata)
-    if operation is GET_RING:
-        client._endpoints.lock_ttl = advertised_ttl(metadata)
-    return answer, metadata
+    if isinstance(reply, ValueError) and "Cannot invoke RPC" in str(reply):
+        # The channel was closed before anything was sent.
+        router.check()
+        return None, Unavailable("the connection was closed, nothing was sent", "UNAVAILABLE")
+    return None, reply
+
+
+def _send_unary(router: ThreadRouter, attempt: ThreadAttempt) -> None:
+    try:
+        with FORKS:
+            if attempt.is_done():
+                return
+            method = getattr(attempt.stub, attempt.method).with_call
+            timeout = grpc_timeout(attempt.deadline - monotonic())
+            answer, call = method(attempt.operation.request, timeout=timeout, metadata=router.metadata(attempt.trace))
+            reply = answer, call.initial_metadata()
+    except BaseException as failure:
+        attempt.finish(failure)
+    else:
+        attempt.finish(reply)
 
 
 def items[T](client: Client, pages: Pages[T], timeout: float) -> Generator[T]:
@@ -150,7 +155,7 @@ def scan(client: Client, walk: Walk[Any], timeout: float | None) -> Generator[En
 def watch(client: Client, watching: Watching) -> Generator[Change]:
     """Yields the changes of a watch, and resumes its stream after a failure."""
     green.check_watch()
-    watching.begins(len(client._endpoints), client._timeout)
+    watching.begins(client._endpoints.endpoint_count, client._timeout)
     while not watching.stopped:
         timeout = watching.time_left()
         with FORKS:
@@ -158,7 +163,9 @@ def watch(client: Client, watching: Watching) -> Generator[Change]:
             try:
                 number, slot = client._stream_slot()
                 watching.endpoint = number
-                call = slot.stub.Watch(watching.request(), timeout=timeout, metadata=client._endpoints.headers)
+                call = slot.stub.Watch(
+                    watching.request(), timeout=timeout and grpc_timeout(timeout), metadata=client._endpoints.headers
+                )
             except RuntimeError, ValueError:
                 if client._endpoints.closed:
                     return
@@ -174,7 +181,7 @@ def watch(client: Client, watching: Watching) -> Generator[Change]:
                 cast(Any, call).close()
                 slot.release()
                 raise KvError("an interceptor returned a stream that cannot be cancelled", "FAILED_PRECONDITION")
-        with ThreadWatchdog(SILENCE_SECONDS, cancel or time.monotonic, first=watching.limit()) as watchdog:
+        with ThreadWatchdog(SILENCE_SECONDS, cancel or monotonic, first=watching.limit()) as watchdog:
             try:
                 while True:
                     with FORKS:
@@ -202,6 +209,9 @@ def watch(client: Client, watching: Watching) -> Generator[Change]:
         time.sleep(min(watching.wait_after(error, number), left))
 
 
-def close(channel: grpc.Channel) -> None:
-    """Closes a channel."""
-    channel.close()
+def close(router: Router[Any, Any], channels: list[grpc.Channel]) -> None:
+    """Closes a client's channels, which ends its streams."""
+    # Closing a channel waits for its threads, which Python has stopped by the time that it runs the last finalizers.
+    if not sys.is_finalizing():
+        for channel in channels:
+            channel.close()

@@ -6,13 +6,13 @@ stream resumes after the last token, so changes since that token are sent again 
 
 import math
 import random
-import time
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from kvstore import _arguments as arguments
 from kvstore import _retry as retry
+from kvstore._clock import monotonic
 from kvstore._entry import Entry, entry
 from kvstore.errors import DeadlineExceeded, KvError, from_transport
 from kvstore.v1 import kv_pb2
@@ -150,7 +150,7 @@ class Watching:
 
     def time_left(self) -> float | None:
         """Returns the seconds until the deadline, which only lock waiters have. Raises if it has passed."""
-        left = self._deadline - time.monotonic()
+        left = self._deadline - monotonic()
         if left <= 0:
             raise DeadlineExceeded("the watch timed out", "DEADLINE_EXCEEDED")
         return None if left == math.inf else left

@@ -6,8 +6,9 @@ A deadline would also cancel a long but healthy stream, or one with a slow reade
 import asyncio
 import math
 import threading
-import time
 from collections.abc import Callable
+
+from kvstore._clock import monotonic
 
 
 class Watchdog:
@@ -25,7 +26,7 @@ class Watchdog:
 
     def waiting(self, seconds: float) -> None:
         """Starts waiting for a response."""
-        self._deadline = time.monotonic() + seconds
+        self._deadline = monotonic() + seconds
 
     def resting(self) -> None:
         """Stops waiting, because the response has arrived."""
@@ -33,7 +34,7 @@ class Watchdog:
 
     def _check(self) -> float | None:
         """Returns the seconds until the next check; `None` when there is none."""
-        left = self._deadline - time.monotonic()
+        left = self._deadline - monotonic()
         if left > 0:
             return min(left, self._timeout)
         self.barked = True

@@ -21,6 +21,8 @@ _MADE_BY_TRANSPORT = _TRANSPORT | {"DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED"}
 # Prefixes of gRPC's messages for calls that had no connection, which has no code of its own. The tests fail if gRPC
 # changes this wording.
 _UNCONNECTED = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
+# Substrings of gRPC's messages for a connection that was accepted, but whose TLS or HTTP/2 handshake timed out.
+_SLOW_HANDSHAKE = ("before receiving SETTINGS", "Handshake timed out", "Handshake read failed (Endpoint closing)")
 # Substrings of gRPC's TLS handshake errors, with advice for each. The first match wins.
 _ADVICE = {
     "certificate has expired": "the node's certificate has expired; its operator must renew it (kvstore cert create --renew)",
@@ -194,6 +196,11 @@ def metadata_of(error: grpc.RpcError) -> tuple[Any, Any]:
 def _may_be_transport(error: grpc.RpcError) -> bool:
     """True if gRPC or a proxy can produce the code of `error` at any point of a call."""
     return cast(Any, error).code().name in _MADE_BY_TRANSPORT
+
+
+def is_slow_handshake(error: KvError) -> bool:
+    """True if a node accepted the connection, but did not complete the handshake within the connect timeout."""
+    return error.unsent and any(part in error.message for part in _SLOW_HANDSHAKE)
 
 
 def from_status(status: status_pb2.Status, *, write: bool) -> KvError:
