@@ -29,8 +29,11 @@ const transport = createGrpcWebTransport({
   interceptors: [sendToken],
 });
 
-/** The client for documents. It retries for a few seconds while a node is down. */
-export const kv = new Client({ connect: () => ({ transport }) });
+/**
+ * The client for documents. It retries for a few seconds while a node is down. Each call is its own
+ * request, so that the browser's network panel shows it by name.
+ */
+export const kv = new Client({ connect: () => ({ transport }), pipelining: false });
 
 /** The client for admin calls. It does not retry. */
 export const admin = createClient(AdminService, transport);

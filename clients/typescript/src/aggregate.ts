@@ -57,7 +57,7 @@ export async function aggregate<Pointer extends string = never>(
   const calls = client[INTERNALS]();
   const route = readRoute(lowerBound(options), options);
   for (;;) {
-    const page = await calls.run(false, options, (stub, call) => stub.aggregate(request, call), route);
+    const page = await calls.read("aggregate", request, options, route);
     if (page.nextPageToken === "") {
       return page.groups.map(groupOf);
     }

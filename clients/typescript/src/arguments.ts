@@ -115,9 +115,8 @@ export function expiry({ ttl }: { ttl?: number | undefined }): { ttl?: number } 
 }
 
 /** Returns the fields that set the lifetime of a put's key. */
-export function lifetime(options: ExpiryOptions): { ttl?: number; keepTtl: boolean; lease?: bigint } {
-  const { keepTtl, lease } = options;
-  return { ...expiry(options), keepTtl: keepTtl === true, ...(lease !== undefined && { lease: leaseId(lease) }) };
+export function lifetime({ ttl, keepTtl, lease }: ExpiryOptions): { ttl: number | undefined; keepTtl: boolean; lease: bigint | undefined } {
+  return { ttl: ttl === undefined ? undefined : ttlSeconds(ttl), keepTtl: keepTtl === true, lease: lease === undefined ? undefined : leaseId(lease) };
 }
 
 /** Only `null` removes the TTL, so that a forgotten argument does not make a key permanent. */

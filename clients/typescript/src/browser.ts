@@ -4,12 +4,13 @@ import { ConnectError, type Interceptor } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
 import type { Channel } from "./calls.js";
+import { pipelineCarrier } from "./carrier.js";
 import type { ClientOptions } from "./client-options.js";
 import { BaseClient } from "./client.js";
 import { invalid } from "./errors.js";
 import { login, tokenOf } from "./login.js";
 import { checkClientOptions } from "./options.js";
-import { overTransport } from "./pipeline.js";
+import { withOwnSignals } from "./signals.js";
 
 export * from "./index.js";
 
@@ -33,8 +34,8 @@ export class Client extends BaseClient {
       const interceptors = [...corsHint(endpoint), ...login(endpoint, token)];
       const transport = createGrpcWebTransport({ baseUrl: endpoint, interceptors });
       return {
-        transport,
-        pipelines: overTransport(transport, (flush) => queueMicrotask(flush)),
+        transport: withOwnSignals(transport),
+        carrier: pipelineCarrier(transport),
         fewConnections: endpoint.startsWith("http:"), // Browsers use HTTP/2 only with TLS.
       };
     };

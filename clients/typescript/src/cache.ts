@@ -7,6 +7,8 @@ import { compareKeys, type FieldTest } from "./documents.js";
 import type { Entry } from "./entry.js";
 import { cancelled, invalid, KvError } from "./errors.js";
 import { TIMER_MAX_MS } from "./lease.js";
+import { onAbort } from "./signals.js";
+import { time } from "./time.js";
 import type { FilteredChange, StartWatch } from "./watch.js";
 
 export interface CacheOptions<E extends Entry = Entry> {
@@ -88,16 +90,16 @@ export class Cache<E extends Entry = Entry> {
       cache.#fail(new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", message));
     };
     const cancel = (): void => signal && cache.#fail(cancelled(signal, false));
-    signal?.addEventListener("abort", cancel);
-    const timer = setTimeout(timeOut, Math.min(timeoutMs, TIMER_MAX_MS));
+    const forgetSignal = onAbort(signal, cancel);
+    const timer = time.setTimeout(timeOut, Math.min(timeoutMs, TIMER_MAX_MS));
     const changes = watch({ prefix: prefix || undefined, filter, state: true, progress: true, signal: cache.#end.signal }, options.timeoutMs);
     await new Promise<void>((resolve) => {
       // Let the aborted watch fail over first, so that an immediate retry uses the next endpoint.
-      cache.#end.signal.addEventListener("abort", () => setTimeout(resolve));
+      cache.#end.signal.addEventListener("abort", () => time.setTimeout(resolve, 0));
       void cache.#follow(changes, resolve);
     });
-    clearTimeout(timer);
-    signal?.removeEventListener("abort", cancel);
+    time.clearTimeout(timer);
+    forgetSignal();
     cache.#read();
     return cache;
   }

@@ -6,10 +6,15 @@
 import { Code, ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
 import { AggregationService, HistoryService, KvService, PastStateService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
+import type { Carrier } from "./carrier.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
 import { Hedger, type Hedge } from "./hedge.js";
-import type { PipelineTransport } from "./pipeline.js";
+import { hooked, type CallHook } from "./hook.js";
+import { Pipeline, type Announcements } from "./pipeline.js";
 import type { Router } from "./routing.js";
+import { Slots } from "./sequences.js";
+import { onAbort } from "./signals.js";
+import { time } from "./time.js";
 
 /** Options of every call. */
 export interface CallOptions {
@@ -31,9 +36,7 @@ export interface Channel {
   /** Connects and runs a health check. Without this method, no operation is routed to the node. */
   serves?(): Promise<boolean>;
   /** @internal Without it, every call is its own RPC. */
-  readonly pipelines?: PipelineTransport;
-  /** @internal True if a call would join a message that is about to be sent. */
-  isGathering?(): boolean;
+  readonly carrier?: Carrier | undefined;
   /** Closes its connections. */
   close?(): void;
 }
@@ -44,6 +47,19 @@ export type Stub = Client<typeof KvService> &
   Client<typeof HistoryService> &
   Client<typeof PastStateService> &
   Client<typeof AggregationService>;
+
+/** The name of a unary method of `Stub`. */
+export type Method = { [M in keyof Stub]: ReturnType<Stub[M]> extends Promise<unknown> ? M : never }[keyof Stub];
+
+/** Makes one attempt of a call. */
+export type Attempt<T> = (stub: Stub, options: AttemptOptions) => Promise<T>;
+
+/** An open channel. */
+interface Peer {
+  readonly channel: Channel;
+  readonly stub: Stub;
+  readonly pipeline: Pipeline | undefined;
+}
 
 /** The target of an attempt: an endpoint, by index, or a shard's replica, by URL. */
 export interface Place {
@@ -93,6 +109,7 @@ const TIMEOUT_MAX_MS = 99_999_999;
 const LOCK_TTL_HEADER = "kvstore-lock-ttl";
 const LOCK_TTL_MIN = 10;
 const LOCK_TTL_MAX = 3_600;
+const NO_HEADERS = {};
 
 /**
  * Returns the delay before retry `n` (from 1): a random value in [0, min(2 s, 50 ms * 2^(n-1))]. The jitter keeps
@@ -106,10 +123,10 @@ export function backoffMs(n: number, random: number): number {
 function sleep(ms: number, signal: AbortSignal | undefined): Promise<void> {
   return new Promise((resolve, reject) => {
     const abort = (): void => {
-      clearTimeout(timer);
+      time.clearTimeout(timer);
       reject(signal?.reason);
     };
-    const timer = setTimeout(() => {
+    const timer = time.setTimeout(() => {
       signal?.removeEventListener("abort", abort);
       resolve();
     }, ms);
@@ -117,7 +134,7 @@ function sleep(ms: number, signal: AbortSignal | undefined): Promise<void> {
   });
 }
 
-export const SYSTEM_CLOCK: Clock = { now: () => performance.now(), random: Math.random, sleep };
+export const SYSTEM_CLOCK: Clock = { now: time.now, random: Math.random, sleep };
 
 /** Runs calls against a list of endpoints. */
 export class Calls {
@@ -127,13 +144,21 @@ export class Calls {
   readonly timeoutMs: number;
   readonly clock: Clock;
   /** Opened at first use. */
-  readonly #channels = new Map<string, { channel: Channel; stub: Stub }>();
+  readonly #channels = new Map<string, Peer>();
   /** Index of the endpoint that the next attempt goes to. */
   #current = 0;
   #closed = false;
   /** Callbacks that cancel waits and streams when the client is closed. */
   readonly #endings = new Set<() => void>();
   readonly #hedger = new Hedger(this);
+  readonly #announcements: Announcements = {
+    epoch: (epoch) => this.router?.heardEpoch(epoch),
+    sequences: (areAccepted) => {
+      this.slots.areAccepted = areAccepted;
+    },
+  };
+  readonly slots = new Slots();
+  hook: CallHook | undefined;
   /** Routes keys to their replicas. If `undefined`, every call goes to an endpoint. */
   router: Router | undefined;
   /** The number of calls in flight with the policy `leader-unless-busy`. */
@@ -169,9 +194,7 @@ export class Calls {
   close(): void {
     this.#closed = true;
     this.#endings.forEach((end) => end());
-    for (const { channel } of this.#channels.values()) {
-      channel.close?.();
-    }
+    this.#channels.forEach(closePeer);
   }
 
   /** Calls `end` when the client is closed. Returns a function that undoes this. */
@@ -193,11 +216,11 @@ export class Calls {
     const controller = new AbortController();
     const abort = (): void => controller.abort();
     const forget = this.onClose(abort);
-    signal?.addEventListener("abort", abort);
+    const forgetSignal = onAbort(signal, abort);
     try {
       return await work(controller.signal);
     } finally {
-      signal?.removeEventListener("abort", abort);
+      forgetSignal();
       forget();
     }
   }
@@ -213,8 +236,18 @@ export class Calls {
   }
 
   /** Returns the deadline of a call that begins now. */
-  deadline({ timeoutMs = this.timeoutMs }: CallOptions): number {
-    return this.clock.now() + checkedTimeoutMs(timeoutMs);
+  deadline({ timeoutMs = this.timeoutMs }: CallOptions, now = this.clock.now()): number {
+    return now + checkedTimeoutMs(timeoutMs);
+  }
+
+  /** Makes a call that changes nothing. */
+  read<M extends Method>(method: M, request: Parameters<Stub[M]>[0], options: CallOptions, route?: Route): ReturnType<Stub[M]> {
+    return this.run(method, false, options, attemptOf(method, request), route) as ReturnType<Stub[M]>;
+  }
+
+  /** Makes a call that may change data. */
+  write<M extends Method>(method: M, request: Parameters<Stub[M]>[0], options: CallOptions, route?: Route): ReturnType<Stub[M]> {
+    return this.run(method, true, options, attemptOf(method, request), route) as ReturnType<Stub[M]>;
   }
 
   /**
@@ -222,14 +255,16 @@ export class Calls {
    * must carry the same request id. The first attempt follows `route`. After a follower, the call retries at the leader,
    * and after the leader at the endpoints.
    */
-  async run<T>(
-    write: boolean,
-    options: CallOptions,
-    attempt: (stub: Stub, options: AttemptOptions) => Promise<T>,
-    route?: Route,
-  ): Promise<T> {
-    const { signal } = options;
-    const attempts = new Attempts(this, write, signal, this.deadline(options));
+  run<T>(method: Method, write: boolean, options: CallOptions, attempt: Attempt<T>, route?: Route): Promise<T> {
+    if (this.hook === undefined) {
+      return this.#retry(write, options, attempt, route);
+    }
+    return hooked(this.hook, method, options, (traced) => this.#retry(write, traced, attempt, route));
+  }
+
+  async #retry<T>(write: boolean, options: CallOptions, attempt: Attempt<T>, route: Route | undefined): Promise<T> {
+    const now = this.clock.now();
+    const attempts = new Attempts(this, write, options.signal, this.deadline(options, now), now);
     const counted = route?.policy === "leader-unless-busy" ? 1 : 0;
     this.writes += counted;
     try {
@@ -308,7 +343,7 @@ export class Calls {
   /**
    * Returns the connection to a node, opening it on first use. Never opens one after `close`, because it would leak.
    */
-  open(url: string): { channel: Channel; stub: Stub } {
+  open(url: string): Peer {
     let open = this.#channels.get(url);
     if (open === undefined) {
       if (this.#closed) {
@@ -322,7 +357,8 @@ export class Calls {
         ...createClient(PastStateService, channel.transport),
         ...createClient(AggregationService, channel.transport),
       };
-      open = { channel, stub };
+      const pipeline = channel.carrier && new Pipeline(stub, channel.carrier, this.#announcements);
+      open = { channel, stub: pipeline?.stub ?? stub, pipeline };
       this.#channels.set(url, open);
     }
     return open;
@@ -335,7 +371,7 @@ export class Calls {
 
   /** Closes the connection to a node that is not an endpoint. */
   drop(url: string): void {
-    this.#channels.get(url)?.channel.close?.();
+    closePeer(this.#channels.get(url));
     this.#channels.delete(url);
   }
 
@@ -354,9 +390,10 @@ export class Calls {
 /** The attempts of one call under one deadline. */
 export class Attempts {
   #retries = 0;
-  readonly #begun: number;
-  /** The unreachable endpoints. `undefined` once a request was sent, because its node may only be restarting. */
-  #unreachable: Set<number> | undefined = new Set();
+  /** The endpoints that have refused a connection. */
+  #unreachable: Set<number> | undefined;
+  /** True once a request was sent. The call then keeps retrying, because its node may only be restarting. */
+  #hasSent = false;
   /** The last error that left the outcome unknown. */
   #unknown: KvError | undefined;
 
@@ -365,9 +402,8 @@ export class Attempts {
     private readonly write: boolean,
     private readonly signal: AbortSignal | undefined,
     private readonly deadline: number,
-  ) {
-    this.#begun = calls.clock.now();
-  }
+    private readonly begun = calls.clock.now(),
+  ) {}
 
   /**
    * Returns the time left in whole milliseconds, for the timeout header. Never 0, which Connect treats as "no timeout".
@@ -434,11 +470,11 @@ export class Attempts {
    */
   #patienceMs(endpoint: number | string, unsent: boolean, now: number): number {
     if (!unsent) {
-      this.#unreachable = undefined;
+      this.#hasSent = true;
     } else if (typeof endpoint === "number") {
-      this.#unreachable?.add(endpoint);
+      this.#unreachable = (this.#unreachable ?? new Set<number>()).add(endpoint);
     }
-    return this.#unreachable?.size === this.calls.endpoints ? this.#begun + UNREACHABLE_MS - now : Infinity;
+    return !this.#hasSent && this.#unreachable?.size === this.calls.endpoints ? this.begun + UNREACHABLE_MS - now : Infinity;
   }
 
   /**
@@ -457,7 +493,7 @@ export class Attempts {
 class CallHedge<T> implements Hedge<T> {
   constructor(
     private readonly attempts: Attempts,
-    private readonly attempt: (stub: Stub, options: AttemptOptions) => Promise<T>,
+    private readonly attempt: Attempt<T>,
     private readonly options: CallOptions,
     private readonly router: Router | undefined,
   ) {}
@@ -474,7 +510,7 @@ class CallHedge<T> implements Hedge<T> {
 
 /** Assigns the optional members one by one, because object spreads are a large part of a small call's cost. */
 function attemptOptions({ headers, signal }: CallOptions, router: Router | undefined, timeoutMs: number): AttemptOptions {
-  const routed = router?.headers() ?? {};
+  const routed = router?.headers ?? NO_HEADERS;
   const options: AttemptOptions = { headers: headers === undefined ? routed : { ...headers, ...routed }, timeoutMs };
   if (router !== undefined) {
     options.onHeader = router.heard;
@@ -484,6 +520,15 @@ function attemptOptions({ headers, signal }: CallOptions, router: Router | undef
     options.signal = signal;
   }
   return options;
+}
+
+export function attemptOf(method: Method, request: unknown): Attempt<unknown> {
+  return (stub, options) => (stub[method] as (request: unknown, options: AttemptOptions) => Promise<unknown>)(request, options);
+}
+
+function closePeer(peer: Peer | undefined): void {
+  peer?.pipeline?.close();
+  peer?.channel.close?.();
 }
 
 function closed(): KvError {

@@ -1,28 +1,37 @@
 // The Node transports: gRPC over HTTP/2, and gRPC-Web over HTTP/1.1.
 
 import http from "node:http";
+import type { ClientHttp2Stream } from "node:http2";
 import https from "node:https";
 import net from "node:net";
-import { setImmediate } from "node:timers";
 import tls from "node:tls";
 
 import { createGrpcTransport, createGrpcWebTransport } from "@connectrpc/connect-node";
 
 import type { Channel } from "./calls.js";
+import { pipelineCarrier } from "./carrier.js";
 import { Connection } from "./connection.js";
-import { Exchanges, FRAME_HEAD_BYTES } from "./exchange.js";
+import { unaryCalls } from "./exchange.js";
+import { FRAME_HEAD_BYTES } from "./framing.js";
 import { isPrivate, login, mayGo, type Token } from "./login.js";
-import { overTransport } from "./pipeline.js";
+import { afterIo, multiplexCarrier } from "./multiplex.js";
 import { ConnectionPool } from "./pool.js";
-import { RenewingConnection } from "./renewal.js";
 import { CERTIFICATES_KEPT_MS, type Certificates, type Security } from "./security.js";
+import { cancelStream } from "./session.js";
+import { withOwnSignals } from "./signals.js";
+import { peerTimeout, time } from "./time.js";
 
 const KEEP_ALIVE_MS = 20_000;
 
 /** Leaves time to try another endpoint when a host is down. The operating system would wait for minutes. */
 const CONNECT_TIMEOUT_MS = 2_000;
+/** A host that has accepted the connection is up, so its TLS handshake may take longer. Calls meanwhile hedge or time out. */
+const HANDSHAKE_TIMEOUT_MS = 10_000;
+const HEALTH_TIMEOUT_MS = 2_000;
+/** Lets a node send many results, or a large value, without waiting for a window update. */
+const UNARY_WINDOW_BYTES = 4 << 20;
 
-const HEALTH_HEADERS = { "content-type": "application/grpc", te: "trailers" };
+const HEALTH_HEADERS = { ":method": "POST", ":path": "/grpc.health.v1.Health/Check", "content-type": "application/grpc", te: "trailers" };
 /** The encoded health check response `status: SERVING`. */
 const SERVING = Buffer.of(0x08, 0x01);
 
@@ -37,35 +46,49 @@ const OPEN: Access = { token: undefined, security: undefined };
 /** gRPC over HTTP/2. Connections open at first use, and do not keep the process running while they are idle. */
 export function grpc(endpoint: string, access = OPEN): Channel {
   const { security } = access;
-  const open = (): Connection => new Connection(endpoint, (url) => createConnection(url, security));
-  const pool = new ConnectionPool(security ? () => new RenewingConnection(open, () => security.certificates(CERTIFICATES_KEPT_MS)) : open);
+  const certificates = (): Certificates | undefined => security?.certificates(CERTIFICATES_KEPT_MS);
+  const pool = new ConnectionPool(
+    (isUnary) => new Connection(endpoint, (url) => createConnection(url, security), { certificates, windowBytes: isUnary ? UNARY_WINDOW_BYTES : undefined }),
+  );
   const interceptors = login(endpoint, access.token);
   const { stream } = createGrpcTransport({ baseUrl: endpoint, sessionManager: pool, interceptors });
-  const { unary, pipelines } = new Exchanges(pool, isPrivate(endpoint) ? access.token : undefined);
+  const token = isPrivate(endpoint) ? access.token : undefined;
   return {
-    transport: { unary, stream },
-    pipelines,
+    transport: { unary: unaryCalls(pool.unary, token), stream },
+    carrier: multiplexCarrier(pool.unary, token),
     // A leader is unusable if the token cannot be sent to it safely.
-    serves: async () => mayGo(access.token, endpoint) && serves(pool),
+    serves: async () => mayGo(access.token, endpoint) && serves(pool.unary),
     close: () => pool.abort(),
   };
 }
 
 /** Runs a grpc.health.v1 check. It is encoded by hand, because the messages are only a few bytes. */
-async function serves(pool: ConnectionPool): Promise<boolean> {
-  const stream = await pool.request("POST", "/grpc.health.v1.Health/Check", HEALTH_HEADERS, {});
-  const timer = setTimeout(() => stream.close(), CONNECT_TIMEOUT_MS);
-  const received: Buffer[] = [];
-  stream.on("error", () => undefined); // The loop reports errors; a later one must not crash the process.
-  try {
-    stream.end(new Uint8Array(FRAME_HEAD_BYTES)); // An empty request checks all services.
-    for await (const data of stream) {
-      received.push(data as Buffer);
-    }
-  } finally {
-    clearTimeout(timer);
-  }
-  return Buffer.concat(received).subarray(FRAME_HEAD_BYTES).equals(SERVING);
+function serves(connection: Connection): Promise<boolean> {
+  const session = connection.session();
+  return new Promise((resolve, reject) => {
+    let stream: ClientHttp2Stream | undefined;
+    let isLate = false;
+    const timer = time.setTimeout(() => {
+      isLate = true;
+      session.abandoned();
+      if (stream !== undefined) {
+        cancelStream(stream);
+      }
+      resolve(false);
+    }, HEALTH_TIMEOUT_MS);
+
+    const check = async (): Promise<boolean> => {
+      // `toArray` reports errors, and a later one must not crash the process.
+      stream = (await session.request(HEALTH_HEADERS)).on("error", () => undefined);
+      if (isLate) {
+        cancelStream(stream);
+        return false;
+      }
+      stream.end(new Uint8Array(FRAME_HEAD_BYTES)); // An empty request checks all services.
+      return Buffer.concat(await stream.toArray()).subarray(FRAME_HEAD_BYTES).equals(SERVING);
+    };
+    check().finally(() => time.clearTimeout(timer)).then(resolve, reject);
+  });
 }
 
 /** gRPC-Web over HTTP/1.1, as browsers and their proxies use it. */
@@ -91,7 +114,7 @@ export function grpcWeb(endpoint: string, access = OPEN): Channel {
 
   const interceptors = login(endpoint, access.token);
   const transport = createGrpcWebTransport({ baseUrl: endpoint, httpVersion: "1.1", nodeOptions: { agent }, interceptors });
-  return { transport, pipelines: overTransport(transport, setImmediate), close: () => agent.destroy() };
+  return { transport: withOwnSignals(transport), carrier: pipelineCarrier(transport, afterIo), close: () => agent.destroy() };
 }
 
 function createConnection({ protocol, host: node, hostname, port }: URL, security: Security | undefined): net.Socket {
@@ -127,10 +150,9 @@ const CERTIFICATE_REFUSED = /^ERR_SSL_.*_ALERT_.*(CERTIFICATE|UNKNOWN_CA)/;
  * failure, for `errors.ts`. `node` identifies the peer in messages.
  */
 export function bounded(socket: net.Socket, timeoutMs = CONNECT_TIMEOUT_MS, node = "", security?: Security): net.Socket {
-  const late = (): void => {
-    socket.destroy(Object.assign(new Error(`no connection within ${timeoutMs} ms`), { code: "ETIMEDOUT" }));
-  };
-  const timer = setTimeout(late, timeoutMs);
+  const limit = (what: string, ms: number): (() => void) =>
+    peerTimeout(() => socket.destroy(Object.assign(new Error(`no ${what} within ${ms} ms`), { code: "ETIMEDOUT" })), ms);
+  let stopTimer = limit("connection", timeoutMs);
   let isConnected = false;
   const failed = (error: NodeJS.ErrnoException): void => {
     const code = error.code ?? "";
@@ -147,11 +169,18 @@ export function bounded(socket: net.Socket, timeoutMs = CONNECT_TIMEOUT_MS, node
   };
   const settled = (): void => {
     isConnected = true;
-    clearTimeout(timer);
+    stopTimer();
     if (!(socket instanceof tls.TLSSocket)) {
       socket.off("error", failed);
     }
   };
+  if (socket instanceof tls.TLSSocket) {
+    socket.once("connect", () => {
+      stopTimer();
+      stopTimer = limit("TLS handshake", HANDSHAKE_TIMEOUT_MS);
+    });
+  }
+
   const connected = socket instanceof tls.TLSSocket ? "secureConnect" : "connect";
   return socket.prependOnceListener("error", failed).once(connected, settled).once("close", settled);
 }

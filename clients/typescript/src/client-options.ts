@@ -4,6 +4,7 @@ import type { StatsResponse } from "../gen/kvstore/v1/kv_pb.js";
 import type { CallOptions, Channel } from "./calls.js";
 import type { FieldTest, QueryOptions } from "./documents.js";
 import type { Entry } from "./entry.js";
+import type { CallHook } from "./hook.js";
 import type { MembershipTest } from "./queries.js";
 import type { ExpiryOptions } from "./transact.js";
 
@@ -33,17 +34,19 @@ export interface ClientOptions {
    * reachable. Defaults to true. Routing is disabled with a custom `connect`, or if only some endpoints use `https`.
    */
   routing?: boolean | undefined;
-  /** Let concurrent small calls share messages. Defaults to true. Pipelining is disabled with a custom `connect`. */
+  /** Let small calls share a stream and its messages. Defaults to true. With false, every call is its own RPC. */
   pipelining?: boolean | undefined;
+  /** Observes each call, and supplies its trace context. Use it for spans and metrics. */
+  hook?: CallHook | undefined;
   /**
    * Opens the connection to an endpoint, replacing `transport`. Use it for custom certificates, interceptors or
-   * proxies.
+   * proxies. Interceptors see one Pipeline RPC for the concurrent calls of a message.
    */
   connect?: ((endpoint: string) => Channel) | undefined;
 }
 
 export interface WriteOptions extends CallOptions {
-  /** An idempotency key, 1 to 64 bytes. By default, each call generates a random id and keeps it across its retries. */
+  /** An idempotency key, 1 to 64 bytes. By default, each call generates its own id and keeps it across its retries. */
   requestId?: string | undefined;
 }
 

@@ -5,17 +5,11 @@
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 
-import {
-  BatchGetRequestSchema,
-  BatchPutRequestSchema,
-  DeleteRangeRequestSchema,
-  DeleteRequestSchema,
-  GetRequestSchema,
-  PutRequestSchema,
-} from "../gen/kvstore/v1/kv_pb.js";
+import { BatchGetRequestSchema, BatchPutRequestSchema, DeleteRangeRequestSchema, type PutRequestSchema } from "../gen/kvstore/v1/kv_pb.js";
 import { commentOf, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf, rawBytes, touchTtl, ttlSeconds, uint, valueText } from "./arguments.js";
 import { Cache, type CacheOptions } from "./cache.js";
 import { Calls, HEDGED_WRITE, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
+import { pipelineCarrier } from "./carrier.js";
 import type { BatchPutOptions, ClientOptions, CountOptions, DeleteOptions, DeleteRangeOptions, Entries, GetOptions } from "./client-options.js";
 import type { ListFolderOptions, PatchOptions, PutOptions, RangeOptions, ReadOptions, ScanOptions, Stats } from "./client-options.js";
 import type { TouchOptions, TransactOptions, WriteOptions } from "./client-options.js";
@@ -28,7 +22,6 @@ import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type Li
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
-import { pipelined } from "./pipeline.js";
 import { indexDefinition, indexInfo, indexName } from "./queries.js";
 import type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
@@ -37,6 +30,8 @@ import { awaitBuild } from "./readiness.js";
 import { bounds, freshness, lowerBound, readRoute, writeFields, writeRoute } from "./requests.js";
 import type { Router } from "./routing.js";
 import { Runs } from "./runs.js";
+import type { Slot } from "./sequences.js";
+import { withOwnSignals } from "./signals.js";
 import type { Transaction } from "./transact.js";
 import { sendTxn, updatingTxnRequest, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
@@ -70,8 +65,12 @@ export abstract class BaseClient {
     if (token !== undefined) {
       checkPrivate(list);
     }
-    const open = options.connect ?? (options.pipelining === false ? connect : (endpoint: string) => pipelined(connect(endpoint)));
+    const open = (endpoint: string): Channel => {
+      const channel = options.connect ? adopt(options.connect(endpoint)) : connect(endpoint);
+      return options.pipelining === false ? { ...channel, carrier: undefined } : channel;
+    };
     this.#calls = new Calls(list, open, options.timeoutMs ?? TIMEOUT_MS, clock);
+    this.#calls.hook = options.hook ?? undefined;
     this.#ranges = new Ranges(this.#calls);
     if (options.routing !== false && options.connect === undefined && list.every((url) => url.startsWith(this.#calls.scheme))) {
       this.#calls.router = route?.(this.#calls);
@@ -108,19 +107,28 @@ export abstract class BaseClient {
     content: MessageInitShape<typeof PutRequestSchema>["content"] & object,
     options: PutOptions,
   ): Promise<bigint> {
-    const ifExists = options.ifExists === true;
-    const request = create(PutRequestSchema, { key: keyText(key), content, ifExists, ...writeFields(key, options), ...lifetime(options) });
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.put(request, call), writeRoute(key));
+    const { ttl, keepTtl, lease } = lifetime(options);
+    const slot = this.#slotFor(options);
+    const { ifVersion, requestId, comment } = writeFields(key, options, slot);
+    const request = { key: keyText(key), content, ttl, ifVersion, requestId, keepTtl, lease, comment, ifExists: options.ifExists === true };
+    const answer = await this.#calls.write("put", request, options, writeRoute(key));
+    this.#calls.slots.release(slot);
     return answer.version;
+  }
+
+  #slotFor({ requestId }: WriteOptions): Slot | undefined {
+    return requestId === undefined ? this.#calls.slots.take() : undefined;
   }
 
   /** Reads one key; `undefined` when it is missing or has expired. */
   async get(key: string, options: GetOptions = {}): Promise<Entry | undefined> {
     checkOptions("get", options, SCHEMAS.get);
-    const request = create(GetRequestSchema, { key: keyText(key), ...freshness(options), ...pointerOf(options) });
-    return this.#calls
-      .run(false, options, (stub, call) => stub.get(request, call), readRoute(key, options))
-      .then((response) => markPartial(new Entry(response), Boolean(options.pointer)), undefinedOn("key-not-found"));
+    const request = { key: keyText(key), consistency: freshness(options).consistency ?? 0, pointer: pointerOf(options).pointer };
+    try {
+      return markPartial(new Entry(await this.#calls.read("get", request, options, readRoute(key, options))), Boolean(options.pointer));
+    } catch (error) {
+      return undefinedOn("key-not-found")(error);
+    }
   }
 
   /**
@@ -130,7 +138,7 @@ export abstract class BaseClient {
   async touch(key: string, ttl: number | null, options: TouchOptions = {}): Promise<bigint> {
     checkOptions("touch", options, SCHEMAS.touch);
     const request = { key: keyText(key), ...touchTtl(ttl), ...writeFields(key, options) };
-    return (await this.#calls.run(true, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
+    return (await this.#calls.write("touch", request, options, writeRoute(key))).version;
   }
 
   /** Atomically applies a JSON Merge Patch (RFC 7396), in which `null` removes a member. Returns the new version. */
@@ -159,14 +167,16 @@ export abstract class BaseClient {
 
   async #patch(key: string, kind: "merge" | "jsonPatch", value: string, options: PatchOptions): Promise<bigint> {
     const request = { key: keyText(key), patch: { case: kind, value }, create: options.create === true, ...writeFields(key, options) };
-    return (await this.#calls.run(true, options, (stub, call) => stub.patch(request, call), writeRoute(key))).version;
+    return (await this.#calls.write("patch", request, options, writeRoute(key))).version;
   }
 
   /** Deletes one key. Returns whether it existed. */
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
     checkOptions("delete", options, SCHEMAS.delete);
-    const request = create(DeleteRequestSchema, { key: keyText(key), ...writeFields(key, options) });
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.delete(request, call), writeRoute(key));
+    const slot = this.#slotFor(options);
+    const request = { key: keyText(key), ...writeFields(key, options, slot) };
+    const answer = await this.#calls.write("delete", request, options, writeRoute(key));
+    this.#calls.slots.release(slot);
     return answer.deleted;
   }
 
@@ -184,7 +194,7 @@ export abstract class BaseClient {
     const request = create(DeleteRangeRequestSchema, { ...range, ...commentOf(options) });
     // The call may need its whole deadline, of which a follower would get only half.
     const route: Route = { key: lowerBound(options), policy: "leader" };
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.deleteRange(request, call), route);
+    const answer = await this.#calls.write("deleteRange", request, options, route);
     return Number(answer.deleted);
   }
 
@@ -206,7 +216,7 @@ export abstract class BaseClient {
     const request = create(BatchPutRequestSchema, { requestId: idOf(options.requestId), ...expiry(options), ...commentOf(options), perShard });
     // Use `fromEntries`, because an assignment would treat the key `__proto__` specially.
     request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)]));
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.batchPut(request, call), writeRoute(pairs[0]?.[0]));
+    const answer = await this.#calls.write("batchPut", request, options, writeRoute(pairs[0]?.[0]));
     return answer.count;
   }
 
@@ -217,7 +227,7 @@ export abstract class BaseClient {
       throw invalid("INVALID_REQUEST", "keys must be a list of strings; use get for a single key");
     }
     const request = create(BatchGetRequestSchema, { keys: Array.from(keys, keyText), ...freshness(options) });
-    const answer = await this.#calls.run(false, options, (stub, call) => stub.batchGet(request, call), readRoute(request.keys[0], options));
+    const answer = await this.#calls.read("batchGet", request, options, readRoute(request.keys[0], options));
     return answer.items.map((item) => new Entry(item));
   }
 
@@ -317,7 +327,7 @@ export abstract class BaseClient {
     const request = indexDefinition(name, options);
     const deadline = options.timeoutMs === undefined ? Infinity : this.#calls.deadline(options);
 
-    const { index, warning } = await this.#calls.run(true, options, (stub, call) => stub.createIndex(request, call));
+    const { index, warning } = await this.#calls.write("createIndex", request, options);
     if (warning !== "") {
       console.warn(`kvstore: index ${JSON.stringify(name)}: ${warning}`);
     }
@@ -332,14 +342,14 @@ export abstract class BaseClient {
   /** Lists the indexes that the user can query, in name order, with their build progress, size and use. */
   async listIndexes(options: CallOptions = {}): Promise<IndexInfo[]> {
     checkOptions("listIndexes", options, SCHEMAS.call);
-    return (await this.#calls.run(false, options, (stub, call) => stub.listIndexes({}, call))).indexes.map(indexInfo);
+    return (await this.#calls.read("listIndexes", {}, options)).indexes.map(indexInfo);
   }
 
   /** Drops an index, or cancels its build. Returns whether the index existed. Needs the admin permission. */
   async dropIndex(name: string, options: CallOptions = {}): Promise<boolean> {
     checkOptions("dropIndex", options, SCHEMAS.call);
     const request = { name: indexName(name) };
-    return (await this.#calls.run(true, options, (stub, call) => stub.dropIndex(request, call))).dropped;
+    return (await this.#calls.write("dropIndex", request, options)).dropped;
   }
 
   /**
@@ -381,7 +391,7 @@ export abstract class BaseClient {
   async grantLease(ttl: number, options: WriteOptions = {}): Promise<bigint> {
     checkOptions("grantLease", options, SCHEMAS.write);
     const request = { ttl: ttlSeconds(ttl), requestId: idOf(options.requestId) };
-    return (await this.#calls.run(true, options, (stub, call) => stub.grantLease(request, call), HEDGED_WRITE)).id;
+    return (await this.#calls.write("grantLease", request, options, HEDGED_WRITE)).id;
   }
 
   /** Restarts the TTLs of leases. Returns the ids of the leases that have ended. */
@@ -391,21 +401,21 @@ export abstract class BaseClient {
       throw invalid("INVALID_REQUEST", "ids must be a list of lease ids");
     }
     const request = { ids: Array.from(ids, leaseId) };
-    return (await this.#calls.run(true, options, (stub, call) => stub.renewLeases(request, call), HEDGED_WRITE)).ended;
+    return (await this.#calls.write("renewLeases", request, options, HEDGED_WRITE)).ended;
   }
 
   /** Ends a lease and deletes its keys. Returns false if the lease had already ended. */
   async revokeLease(id: bigint, options: CallOptions = {}): Promise<boolean> {
     checkOptions("revokeLease", options, SCHEMAS.call);
     const request = { id: leaseId(id) };
-    return (await this.#calls.run(true, options, (stub, call) => stub.revokeLease(request, call), HEDGED_WRITE)).revoked;
+    return (await this.#calls.write("revokeLease", request, options, HEDGED_WRITE)).revoked;
   }
 
   /** Describes a lease. Returns `undefined` if the lease has ended. */
   async getLease(id: bigint, options: GetLeaseOptions = {}): Promise<LeaseDetails | undefined> {
     checkOptions("getLease", options, SCHEMAS.getLease);
     const request = { id: leaseId(id), keys: options.keys === true };
-    return this.#calls.run(false, options, (stub, call) => stub.getLease(request, call)).then(
+    return this.#calls.read("getLease", request, options).then(
       ({ grantedTtl, ttl, owner, keys, moreKeys }) => ({ id, grantedTtl, ttl, owner, keys, moreKeys }),
       undefinedOn("lease-not-found"),
     );
@@ -417,7 +427,7 @@ export abstract class BaseClient {
     const { pageSize } = options;
     const request = { pageToken: "", ...(pageSize !== undefined && { limit: uint("pageSize", pageSize, "INVALID_LIMIT") }) };
     do {
-      const page = await this.#calls.run(false, options, (stub, call) => stub.listLeases(request, call));
+      const page = await this.#calls.read("listLeases", request, options);
       for (const { id, grantedTtl, ttl, owner } of page.leases) {
         this.#calls.check(options.signal);
         yield { id, grantedTtl, ttl, owner };
@@ -458,13 +468,24 @@ export abstract class BaseClient {
   /** Returns the storage and operation statistics of the responding node. */
   async stats(options: CallOptions = {}): Promise<Stats> {
     checkOptions("stats", options, SCHEMAS.call);
-    return this.#calls.run(false, options, (stub, call) => stub.stats({}, call));
+    return this.#calls.read("stats", {}, options);
   }
 
   /** Closes all connections. Running calls and loops fail, and so do later calls. Leases are left to expire. */
   close(): void {
     this.#calls.close();
   }
+}
+
+/** Completes the channel of a custom `connect`, whose transport may be unable to stream requests. */
+function adopt(channel: Channel): Channel {
+  return {
+    transport: withOwnSignals(channel.transport),
+    carrier: pipelineCarrier(channel.transport),
+    fewConnections: channel.fewConnections === true,
+    ...(channel.serves && { serves: channel.serves.bind(channel) }),
+    close: () => channel.close?.(),
+  };
 }
 
 function endpointUrl(endpoint: string, defaultScheme: string): string {

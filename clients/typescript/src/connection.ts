@@ -1,75 +1,72 @@
-// One HTTP/2 connection to a node, with keepalive pings.
-//
-// The pings and timers of `Http2SessionManager` are disabled, because it restarts them when a stream ends, even after
-// the connection has closed. A late `ping` then throws and crashes the process. The pings here stop with the
-// connection.
+// An HTTP/2 connection to a node. It replaces its session when that has ended, seems dead or has old certificates, and
+// an old session closes after its last stream. Node only.
 
-import http2, { type ClientHttp2Session, type ClientHttp2Stream } from "node:http2";
+import type { ClientHttp2Stream, ClientSessionRequestOptions, OutgoingHttpHeaders } from "node:http2";
 import type net from "node:net";
 
 import { Code, ConnectError } from "@connectrpc/connect";
-import { Http2SessionManager } from "@connectrpc/connect-node";
+
+import type { Certificates } from "./security.js";
+import { Session, type SessionSettings } from "./session.js";
 
 const KEEP_ALIVE_MS = 20_000;
-/**
- * The connection is closed if a ping takes this long. It does not exceed the default deadline, so that a call notices.
- */
+/** A session is closed if a ping takes this long. It does not exceed the default deadline, so that a call notices. */
 const PING_TIMEOUT_MS = 5_000;
 
-export class Connection extends Http2SessionManager {
-  readonly #alive = new WeakSet<ClientHttp2Session>();
-  #pauseMs: number;
+export interface ConnectionOptions extends Partial<SessionSettings> {
+  /** Returns the same object until the client's certificates change. */
+  readonly certificates?: () => Certificates | undefined;
+}
+
+export class Connection {
+  readonly authority: string;
+  readonly #settings: SessionSettings;
+  readonly #sessions = new Set<Session>();
+  #current: Session | undefined;
+  /** The certificates of the current session. */
+  #certificates: Certificates | undefined;
+  #isAborted = false;
 
   constructor(
     endpoint: string,
-    createConnection: (url: URL) => net.Socket,
-    keepAliveMs = KEEP_ALIVE_MS,
-    private readonly pingTimeoutMs = PING_TIMEOUT_MS,
+    private readonly createSocket: (url: URL) => net.Socket,
+    private readonly options: ConnectionOptions = {},
   ) {
-    super(endpoint, { idleConnectionTimeoutMs: Infinity }, { createConnection });
-    this.#pauseMs = keepAliveMs;
+    const { keepAliveMs = KEEP_ALIVE_MS, pingTimeoutMs = PING_TIMEOUT_MS, windowBytes } = options;
+    this.authority = new URL(endpoint).origin;
+    this.#settings = { keepAliveMs, pingTimeoutMs, windowBytes };
   }
 
-  override async request(...given: Parameters<Http2SessionManager["request"]>): Promise<ClientHttp2Stream> {
-    const stream = await super.request(...given);
-    const { session } = stream;
-    if (session !== undefined && !this.#alive.has(session as ClientHttp2Session)) {
-      this.#keepAlive(session as ClientHttp2Session);
+  /** Returns the session for a new request, and opens one if necessary. */
+  session(): Session {
+    if (this.#isAborted) {
+      throw new ConnectError("the connection is closed", Code.Canceled);
     }
-    return stream;
+    if (this.#current !== undefined && this.isCurrent(this.#current)) {
+      return this.#current;
+    }
+
+    this.#current?.retire();
+    const socket = this.createSocket(new URL(this.authority));
+    const session: Session = new Session(this.authority, socket, this.#settings, () => this.#sessions.delete(session));
+    this.#sessions.add(session);
+    this.#current = session;
+    this.#certificates = this.options.certificates?.();
+    return session;
   }
 
-  /** Sends pings until the connection ends. A ping timeout closes the connection. */
-  #keepAlive(session: ClientHttp2Session): void {
-    this.#alive.add(session);
-    let timer: NodeJS.Timeout;
-    const late = (): void => {
-      session.destroy(new ConnectError("the keepalive ping timed out", Code.Unavailable), http2.constants.NGHTTP2_CANCEL);
-    };
-    const ping = (): void => {
-      if (session.destroyed) {
-        return;
-      }
-      timer = setTimeout(late, this.pingTimeoutMs).unref();
-      session.ping((error) => {
-        clearTimeout(timer);
-        if (error === null) {
-          pause();
-        }
-      });
-    };
-    const pause = (): void => {
-      timer = setTimeout(ping, this.#pauseMs).unref();
-    };
-    session.once("close", () => clearTimeout(timer));
-    // The manager handles errors only until it is aborted. A later error must not crash the process.
-    session.on("error", () => undefined);
-    session.once("goaway", (_code: number, _last: number, why?: Buffer) => {
-      // A proxy that limits pings sends this reason, and expects the client to ping less often.
-      if (why?.toString() === "too_many_pings") {
-        this.#pauseMs *= 2;
-      }
-    });
-    pause();
+  /** True if new requests still use `session`. */
+  isCurrent(session: Session): boolean {
+    return session === this.#current && session.isUsable && this.#certificates === this.options.certificates?.();
+  }
+
+  async request(method: string, path: string, headers: OutgoingHttpHeaders, options: ClientSessionRequestOptions): Promise<ClientHttp2Stream> {
+    return this.session().request({ ...headers, ":method": method, ":path": path }, options);
+  }
+
+  /** Closes all sessions, and opens no more. */
+  abort(): void {
+    this.#isAborted = true;
+    this.#sessions.forEach((session) => session.destroy());
   }
 }

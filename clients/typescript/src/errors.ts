@@ -179,7 +179,7 @@ export function failureOf(thrown: unknown, write: boolean, late = false): Failur
 }
 
 /** Converts a `google.rpc.Status` to the error that Connect reports for it. */
-export function errorOfStatus({ code, message, details }: Status, metadata: Headers): ConnectError {
+export function errorOfStatus({ code, message, details }: Status, metadata?: Headers): ConnectError {
   const error = new ConnectError(message, code in Code ? code : Code.Unknown, metadata);
   error.details = details.map(({ typeUrl, value }) => ({ type: typeUrl.slice(typeUrl.lastIndexOf("/") + 1), value }));
   return error;

@@ -4,6 +4,7 @@
 // One timer serves all attempts, because a timer for each would be a large part of a small call's cost.
 
 import type { Calls, Stub } from "./calls.js";
+import { backgroundTimeout, time, type Timer } from "./time.js";
 
 /** How long an attempt waits before each probe of its node. */
 const PROBE_DELAY_MS = 300;
@@ -44,14 +45,14 @@ export class Hedger {
   /** Returns the result of `first`, an attempt at `url`, or the final result of a hedge if that comes earlier. */
   race<T>(url: string, first: Promise<T>, hedge: Hedge<T>): Promise<T> {
     return new Promise<T>((resolve, reject) => {
-      const wait: Wait = { url, hedge, resolve: resolve as Wait["resolve"], reject, probeAt: performance.now() + PROBE_DELAY_MS, isHedged: false };
+      const wait: Wait = { url, hedge, resolve: resolve as Wait["resolve"], reject, probeAt: time.now() + PROBE_DELAY_MS, isHedged: false };
       this.#waits.add(wait);
       this.#scheduleSweep();
 
       first.then(
         (response) => {
           if (this.#waits.delete(wait) && wait.isHedged) {
-            this.#pausedUntil = performance.now() + PAUSE_MS;
+            this.#pausedUntil = time.now() + PAUSE_MS;
           }
           resolve(response);
         },
@@ -66,12 +67,12 @@ export class Hedger {
   #scheduleSweep(): void {
     if (!this.#isSweeping) {
       this.#isSweeping = true;
-      setTimeout(this.#sweep, SWEEP_INTERVAL_MS);
+      backgroundTimeout(this.#sweep, SWEEP_INTERVAL_MS);
     }
   }
 
   readonly #sweep = (): void => {
-    const now = performance.now();
+    const now = time.now();
     for (const wait of this.#waits) {
       if (now >= wait.probeAt && now >= this.#pausedUntil) {
         wait.probeAt = Infinity;
@@ -99,7 +100,7 @@ export class Hedger {
         }
       }
     }
-    wait.probeAt = performance.now() + PROBE_DELAY_MS;
+    wait.probeAt = time.now() + PROBE_DELAY_MS;
   }
 
   #substituteFor(url: string): Promise<string | undefined> {
@@ -115,12 +116,12 @@ export class Hedger {
   async #probe(url: string): Promise<string | undefined> {
     const { calls } = this;
     const ownCheck = calls.serves(url);
-    let timer: ReturnType<typeof setTimeout> | undefined;
+    let timer: Timer | undefined;
     const isLate = new Promise<boolean>((resolve) => {
-      timer = setTimeout(resolve, HEAD_START_MS, true);
+      timer = time.setTimeout(() => resolve(true), HEAD_START_MS);
     });
     if (!(await Promise.race([ownCheck.then(() => false), isLate]))) {
-      clearTimeout(timer);
+      time.clearTimeout(timer);
       return undefined;
     }
 

@@ -123,7 +123,7 @@ export class KeyHistory {
     const name = "pattern" in scope ? scope.pattern : scope.prefix;
     const deadline = options.timeoutMs === undefined ? Infinity : this.#calls.deadline(options);
 
-    const { policy, warning } = await this.#calls.run(true, options, (stub, call) => stub.enableHistory(request, call));
+    const { policy, warning } = await this.#calls.write("enableHistory", request, options);
     if (warning !== "") {
       console.warn(`kvstore: history policy ${JSON.stringify(name)}: ${warning}`);
     }
@@ -139,13 +139,13 @@ export class KeyHistory {
   async disableHistory(keys: string | Pick<HistoryPattern, "pattern">, options: CallOptions = {}): Promise<boolean> {
     checkOptions("disableHistory", options, CALL);
     const request = scopeOf("disableHistory", keys);
-    return (await this.#calls.run(true, options, (stub, call) => stub.disableHistory(request, call))).disabled;
+    return (await this.#calls.write("disableHistory", request, options)).disabled;
   }
 
   /** Lists the policies that cover keys which the user may read, in prefix order. */
   async historyPolicies(options: CallOptions = {}): Promise<HistoryPolicy[]> {
     checkOptions("historyPolicies", options, CALL);
-    return (await this.#calls.run(false, options, (stub, call) => stub.listHistoryPolicies({}, call))).policies.map(policyOf);
+    return (await this.#calls.read("listHistoryPolicies", {}, options)).policies.map(policyOf);
   }
 
   /** Iterates over the versions of a key, newest first. `timeoutMs` applies to each page. */
@@ -172,7 +172,7 @@ export class KeyHistory {
     };
 
     do {
-      const page = await this.#calls.run(false, options, (stub, call) => stub.listVersions(request, call));
+      const page = await this.#calls.read("listVersions", request, options);
       for (const message of page.versions) {
         this.#calls.check(options.signal);
         yield keyVersionOf(message);
@@ -185,7 +185,7 @@ export class KeyHistory {
   async getVersion(key: string, wanted: bigint, options: CallOptions = {}): Promise<KeyVersion | undefined> {
     checkOptions("getVersion", options, CALL);
     const request = { key: keyText(key), version: version("the version", wanted) };
-    return this.#calls.run(false, options, (stub, call) => stub.getVersion(request, call)).then(
+    return this.#calls.read("getVersion", request, options).then(
       (response) => keyVersionOf(required(response.version, "version")),
       undefinedOn("key-not-found"),
     );
@@ -198,7 +198,7 @@ export class KeyHistory {
   async getAt(key: string, time: Date, options: CallOptions = {}): Promise<Entry | undefined> {
     checkOptions("getAt", options, CALL);
     const request = { key: keyText(key), timeMs: unixMs("time", time) };
-    return (await this.#calls.run(false, options, (stub, call) => stub.readAt(request, call))).versions.map(pastEntryOf)[0];
+    return (await this.#calls.read("readAt", request, options)).versions.map(pastEntryOf)[0];
   }
 
   /**
@@ -219,7 +219,7 @@ export class KeyHistory {
     };
 
     do {
-      const page = await this.#calls.run(false, options, (stub, call) => stub.readAt(request, call));
+      const page = await this.#calls.read("readAt", request, options);
       for (const message of page.versions) {
         this.#calls.check(options.signal);
         yield pastEntryOf(message);
@@ -243,7 +243,7 @@ export class KeyHistory {
     }
 
     const request = { steps: [{ key: keyText(key), toVersion, ifVersion, ...expiry(options) }], ...fields };
-    const { versions } = await this.#calls.run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
+    const { versions } = await this.#calls.write("rollback", request, options, HEDGED_WRITE);
     return required(versions[0], "version");
   }
 
@@ -258,7 +258,7 @@ export class KeyHistory {
     let approximate = false;
     let keys = 0;
     do {
-      const page = await this.#calls.run(false, options, (stub, call) => stub.planRollback(request, call));
+      const page = await this.#calls.read("planRollback", request, options);
       keys += page.steps.length + page.unreachableKeys.length + page.leasedKeys.length;
       if (keys > PLAN_KEYS_MAX) {
         const message = `the rollback plan has more than ${PLAN_KEYS_MAX} keys; roll back longer prefixes one by one`;
@@ -303,7 +303,7 @@ export class KeyHistory {
       for (const steps of pages) {
         const request = { steps, requestId: idOf(undefined), ...comment };
         try {
-          await this.#calls.run(true, options, (stub, call) => stub.rollback(request, call), HEDGED_WRITE);
+          await this.#calls.write("rollback", request, options, HEDGED_WRITE);
           restored += steps.length;
         } catch (error) {
           if (!(error instanceof KvError && error.kind === "quota-exceeded")) {
@@ -332,7 +332,7 @@ export class KeyHistory {
   async purgeHistory(key: string, options: CallOptions = {}): Promise<number> {
     checkOptions("purgeHistory", options, CALL);
     const request = { key: keyText(key) };
-    return (await this.#calls.run(true, options, (stub, call) => stub.purgeHistory(request, call))).purged;
+    return (await this.#calls.write("purgeHistory", request, options)).purged;
   }
 
   /**
@@ -348,7 +348,7 @@ export class KeyHistory {
 
     let purged = 0;
     do {
-      const page = await this.#calls.run(true, options, (stub, call) => stub.purgeHistory(request, call));
+      const page = await this.#calls.write("purgeHistory", request, options);
       purged += page.purged;
       request.pageToken = page.nextPageToken;
     } while (request.pageToken !== "");

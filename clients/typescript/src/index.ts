@@ -31,6 +31,7 @@ export { descending, each, nocase, time } from "./expressions.js";
 export { keyHistory, type ApplyRollbackOptions, type EnableHistoryOptions, type HistoryOptions } from "./history.js";
 export type { HistoryPattern, KeyHistory, PurgeHistoryOptions, RangeAtOptions, RollbackOptions } from "./history.js";
 export type { HistoryOperation, HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
+export type { CallHook, CallObserver } from "./hook.js";
 export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
 export { ExactNumber } from "./numbers.js";

@@ -16,7 +16,7 @@ export async function learnLockTtl(calls: Calls, options: CallOptions): Promise<
 
   const deadline = calls.deadline(options);
   const stalls = new StallDetector(calls.endpoints, options.timeoutMs ?? calls.timeoutMs);
-  await calls.run(false, options, async (stub: Stub, call: AttemptOptions) => {
+  await calls.run("getRing", false, options, async (stub: Stub, call: AttemptOptions) => {
     const timeoutMs = Math.min(stalls.limitMs, call.timeoutMs ?? Infinity);
     try {
       await calls.getRing(stub, { ...call, timeoutMs });

@@ -12,6 +12,7 @@ import { RETRY_MS, TIMER_MAX_MS, type Lease } from "./lease.js";
 import { learnLockTtl } from "./lock-ttl.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import { Runs } from "./runs.js";
+import { onAbort } from "./signals.js";
 import type { Transaction } from "./transact.js";
 import type { Condition } from "./txn.js";
 import { Watch, type FilteredChange, type StartWatch } from "./watch.js";
@@ -210,7 +211,7 @@ export class Acquisition {
       void this.#stopAt(calls.deadline(options));
     }
     const stop = (): void => this.#stop.abort();
-    options.signal?.addEventListener("abort", stop);
+    const forgetSignal = onAbort(options.signal, stop);
     try {
       for (; ; await calls.sleep(RETRY_MS, signal)) {
         try {
@@ -226,7 +227,7 @@ export class Acquisition {
         }
       }
     } finally {
-      options.signal?.removeEventListener("abort", stop);
+      forgetSignal();
       stop();
     }
   }

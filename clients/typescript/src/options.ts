@@ -59,6 +59,7 @@ export const SCHEMAS = {
     routing: "flag",
     pipelining: "flag",
     connect: "other",
+    hook: "callback",
   } satisfies Schema<ClientOptions>,
   call: CALL,
   transact: { ...CALL, ...COMMENT },

@@ -1,279 +1,321 @@
-// Automatic pipelining: concurrent small calls to one node share a Pipeline RPC. See "Pipelining" in
-// clients/SPECIFICATION.md.
+// Automatic pipelining: the small calls to one node share messages. See "Pipelining" in clients/SPECIFICATION.md.
+//
+// A call waits in the queue until an RPC has capacity, and then in that RPC's `CallStream` until its result arrives. One
+// timer serves all deadlines and streams, because a timer for each call would be a large part of the call's cost.
 
-import { create, fromBinary, toBinary, type DescMethodUnary, type MessageInitShape } from "@bufbuild/protobuf";
-import { Code, ConnectError, createClient, type Transport, type UnaryResponse } from "@connectrpc/connect";
+import { Code, ConnectError, type CallOptions as AttemptOptions } from "@connectrpc/connect";
 
-import { KvService, PipelineService, type PipelineRequest, type PipelineResponse } from "../gen/kvstore/v1/kv_pb.js";
-import type { Channel } from "./calls.js";
-import { errorOfStatus, mayBeTransport } from "./errors.js";
+import { CallStream, millisecondsUntil, PendingCall, type StreamOwner, type UnaryMethod } from "./call-stream.js";
+import type { Stub } from "./calls.js";
+import type { Carrier } from "./carrier.js";
+import { CODECS, isLarge, writeCall, type Codec } from "./codec.js";
+import { failureOf, mayBeTransport } from "./errors.js";
+import { Writer } from "./protobuf.js";
+import { onAbort } from "./signals.js";
+import { time, type Timer } from "./time.js";
 
 /** The header that carries the client's ring epoch in requests, and the server's epoch in responses if it differs. */
 export const EPOCH_HEADER = "kvstore-epoch";
-/** The response header with which a node offers pipelining. */
-const OFFER_HEADER = "kvstore-pipeline";
-/** A larger request has its own RPC. */
-const CALL_BYTES_MAX = 4 << 10;
+
 /** The limits of one message. */
 const MESSAGE_CALLS_MAX = 128;
 const MESSAGE_BYTES_MAX = 64 << 10;
+/** How long calls wait for the response headers of a first stream. */
+const HEADERS_WAIT_MS = 1_000;
 /** How long calls stay unary after a node or a proxy has rejected the RPC. */
 const PAUSE_MS = 10_000;
+/** A stream is half-closed after this time without a call, and at this age. */
+const IDLE_MS = 1_000;
+const AGE_MAX_MS = 10_000;
+/** How long a half-closed stream has to end by itself before it is cancelled, unless a call still waits for it. */
+const LINGER_MS = 1_000;
+/** Spaces the timer's passes over a large backlog, so that they take a small share of the time. */
+const SCANNED_CALLS_PER_MS = 1_000;
 
-const { get, put, patch, touch } = KvService.method;
-const METHODS: ReadonlySet<unknown> = new Set([get, put, KvService.method.delete, patch, touch]);
+/** All pipelines share the buffer, because each message is written and sent in one synchronous step. */
+const WRITER = new Writer();
 
-/** The headers of a call: none, or only the epoch. */
-export type PlainHeaders = Readonly<Record<string, string>> | undefined;
-
-/** How a channel runs Pipeline RPCs. */
-export interface PipelineTransport {
-  /** Calls `flush` once the callers that are ready to run have made their calls. */
-  defer(flush: () => void): void;
-  /** Runs the RPC, and passes each message to `receive` with the response headers. */
-  send(request: PipelineRequest, timeoutMs: number, headers: PlainHeaders, receive: Receiver): Promise<void>;
+/** Receives what the nodes announce on their streams. */
+export interface Announcements {
+  epoch(epoch: string): void;
+  sequences(areAccepted: boolean): void;
 }
 
-type Receiver = (message: PipelineResponse, header: Headers) => void;
-type Unary = Parameters<Transport["unary"]>;
-
-/** A call that shares a message. */
-interface QueuedCall {
-  readonly method: DescMethodUnary;
-  readonly request: Uint8Array;
-  readonly deadline: number;
-  readonly headers: PlainHeaders;
-  isDone: boolean;
-  /** Ends the call. With `undefined`, it was not started and must be sent as a unary RPC. */
-  readonly settle: (reply: UnaryResponse | ConnectError | undefined) => void;
-}
-
-/** Runs Pipeline RPCs over a Connect transport. */
-export function overTransport(transport: Transport, defer: PipelineTransport["defer"]): PipelineTransport {
-  const service = createClient(PipelineService, transport);
-  return {
-    defer,
-    async send(request, timeoutMs, headers, receive) {
-      let header = new Headers();
-      const onHeader = (received: Headers): void => {
-        header = received;
-      };
-      for await (const message of service.pipeline(request, { timeoutMs, onHeader, headers: headers ?? {} })) {
-        receive(message, header);
-      }
-    },
-  };
-}
-
-/** Returns a channel that combines the concurrent small calls of `channel`, if that can run Pipeline RPCs. */
-export function pipelined(channel: Channel): Channel {
-  if (channel.pipelines === undefined) {
-    return channel;
-  }
-  const transport = new Pipeline(channel.transport, channel.pipelines);
-  return { ...channel, transport, isGathering: () => transport.isGathering };
-}
-
-class Pipeline implements Transport {
-  /** The number of small calls in flight, whether pipelined or not. */
-  #inFlight = 0;
-  /** The calls for the next message. While there are any, a flush is due. */
-  #queue: QueuedCall[] = [];
-  #isOffered = false;
+export class Pipeline implements StreamOwner {
+  /** The given stub, with the small calls pipelined. */
+  readonly stub: Stub;
+  /** The calls that have not been sent. Some may have been cancelled. */
+  #queue: PendingCall[] = [];
+  readonly #streams = new Set<CallStream>();
+  /** The stream that takes new calls. */
+  #current: CallStream | undefined;
+  /** Whether response headers have shown that streams reach the node. While they are `late`, calls are unary. */
+  #headers: "awaited" | "late" | "received" = "awaited";
   #pausedUntil = 0;
-  /** True if the last flush had several calls. Their callers resume together, so the first is not alone for long. */
-  #wasShared = false;
-  readonly #noTrailer = new Headers();
-  readonly stream: Transport["stream"];
+  #lastCallAt = 0;
+  #isFlushDue = false;
+  #isClosed = false;
+  /** The number of calls in the queue and the streams. The timer keeps the process running only while there are any. */
+  #pending = 0;
+  #timer: Timer | undefined;
+  #timerAt = Infinity;
 
   constructor(
-    private readonly transport: Transport,
-    private readonly pipelines: PipelineTransport,
+    stub: Stub,
+    private readonly carrier: Carrier,
+    readonly announcements: Announcements,
   ) {
-    this.stream = (...given) => transport.stream(...given);
+    const methods = Object.entries(CODECS).map(([name, codec]) => {
+      const unary = stub[name as keyof typeof CODECS] as UnaryMethod;
+      return [name, (request: unknown, options: AttemptOptions) => this.#call(codec, unary, request, options)];
+    });
+    this.stub = { ...stub, ...Object.fromEntries(methods) };
   }
 
+  /** True if a call would join a message that is about to be sent. */
   get isGathering(): boolean {
-    return this.#queue.length > 0;
+    return this.#isFlushDue;
   }
 
-  readonly unary = ((...given: Unary) => (METHODS.has(given[0]) ? this.#call(given) : this.transport.unary(...given))) as Transport["unary"];
-
-  async #call(given: Unary): Promise<UnaryResponse> {
-    const [method, signal, timeoutMs, headers, input] = given;
-    const isAlone = this.#inFlight++ === 0 && !this.#wasShared;
-    try {
-      if (!isAlone && this.#isOffered && timeoutMs !== undefined && isPlain(headers) && !isLarge(input)) {
-        const deadline = performance.now() + timeoutMs;
-        const response = await this.#share(method, input, deadline, headers, signal);
-        if (response !== undefined) {
-          return response;
-        }
-        given[2] = millisecondsUntil(deadline, performance.now());
-      }
-
-      const response = await this.transport.unary(...given);
-      this.#isOffered ||= response.header.has(OFFER_HEADER) && performance.now() >= this.#pausedUntil;
-      return response;
-    } finally {
-      this.#inFlight--;
+  close(): void {
+    this.#isClosed = true;
+    const error = new ConnectError("the connection is closed", Code.Canceled);
+    for (const call of [...this.#takeQueue(), ...[...this.#streams].flatMap((stream) => this.#remove(stream))]) {
+      call.fail(error);
     }
+    time.clearTimeout(this.#timer);
   }
 
-  /** Adds a call to the next message. Yields `undefined` if it must be sent as a unary RPC. */
-  #share(method: Unary[0], input: Unary[4], deadline: number, headers: PlainHeaders, signal?: AbortSignal): Promise<UnaryResponse | undefined> | undefined {
-    const request = toBinary(method.input, create(method.input, input));
-    if (request.length > CALL_BYTES_MAX || signal?.aborted) {
-      return undefined;
+  #call(codec: Codec, unary: UnaryMethod, request: unknown, options: AttemptOptions): Promise<unknown> {
+    const { timeoutMs, signal, headers } = options;
+    const now = time.now();
+    if (timeoutMs === undefined || now < this.#pausedUntil || this.#isClosed || signal?.aborted || !isPlain(headers) || isLarge(request)) {
+      return unary(request, options);
     }
 
     return new Promise((resolve, reject) => {
-      const abort = (): void => settle(ConnectError.from(signal?.reason, Code.Canceled));
-      const settle: QueuedCall["settle"] = (reply) => {
-        call.isDone = true;
-        signal?.removeEventListener("abort", abort);
-        if (reply instanceof Error) {
-          reject(reply);
-        } else {
-          resolve(reply);
-        }
-      };
-      const call: QueuedCall = { method, request, deadline, headers, isDone: false, settle };
-
-      signal?.addEventListener("abort", abort);
-      if (this.#queue.push(call) === 1) {
-        this.pipelines.defer(this.#flush);
+      const call = new PendingCall(this, codec, unary, request, options, now + timeoutMs, resolve, reject);
+      if (signal !== undefined) {
+        call.forgetSignal = onAbort(signal, () => call.abandon(ConnectError.from(signal.reason, Code.Canceled)));
       }
+
+      this.#queue.push(call);
+      this.#lastCallAt = now;
+      this.#wakeAt(call.deadline, now);
+      if (this.#pending++ === 0) {
+        this.#timer?.ref?.();
+      }
+      this.flushSoon();
     });
+  }
+
+  callLeft(): void {
+    if (--this.#pending === 0) {
+      this.#timer?.unref?.();
+    }
+  }
+
+  flushSoon(): void {
+    if (!this.#isFlushDue && this.#queue.length > 0) {
+      this.#isFlushDue = true;
+      this.carrier.defer(this.#flush);
+    }
   }
 
   readonly #flush = (): void => {
-    const calls = this.#queue.filter((call) => !call.isDone);
-    this.#queue = [];
-    this.#wasShared = calls.length > 1;
+    this.#isFlushDue = false;
+    const now = time.now();
+    const isLone = !this.carrier.isStreaming && this.#queue.length === 1;
+    if (isLone || now < this.#pausedUntil) {
+      this.#takeQueue().forEach((call) => call.sendUnary());
+      return;
+    }
 
-    let start = 0;
-    let bytes = 0;
-    calls.forEach(({ request }, index) => {
-      if (index - start === MESSAGE_CALLS_MAX || bytes + request.length > MESSAGE_BYTES_MAX) {
-        void this.#send(calls.slice(start, index));
-        [start, bytes] = [index, 0];
+    let sent = 0;
+    while (sent < this.#queue.length) {
+      const stream = this.#streamFor(now);
+      if (this.#headers === "late") {
+        this.#takeQueue().forEach((call) => call.sendUnary());
+        return;
       }
-      bytes += request.length;
-    });
-    void this.#send(calls.slice(start));
+      if (!stream.rpc.hasCapacity || (this.carrier.isStreaming && this.#headers === "awaited")) {
+        break;
+      }
+
+      sent = this.#sendMessage(stream, sent, now);
+      if (!this.carrier.isStreaming) {
+        this.#halfClose(stream, now);
+      }
+    }
+    if (sent > 0) {
+      this.#queue = this.#queue.slice(sent);
+    }
   };
 
-  /** Sends one message, and settles each of its calls. */
-  async #send(calls: QueuedCall[]): Promise<void> {
-    const rest = calls.length > 1 ? await this.#exchange(calls) : undefined;
-    for (const call of calls) {
-      if (!call.isDone) {
-        call.settle(rest);
-      }
-    }
-  }
-
-  /** Runs the RPC. Returns the error for the calls without a result, or `undefined` if they were not started. */
-  async #exchange(calls: QueuedCall[]): Promise<ConnectError | undefined> {
-    const now = performance.now();
-    const request: PipelineRequest = {
-      $typeName: "kvstore.v1.PipelineRequest",
-      calls: calls.map(({ method, request, deadline }) => ({
-        $typeName: "kvstore.v1.PipelinedCall",
-        method: method.name,
-        request,
-        timeoutMs: millisecondsUntil(deadline, now),
-      })),
-    };
-
-    let hasResults = false;
-    const receive: Receiver = (message, header) => {
-      hasResults = true;
-      this.#receive(calls, message, header);
-    };
-
-    const stopExpiry = expireAtDeadlines(calls);
-    try {
-      await this.pipelines.send(request, Math.max(...request.calls.map((call) => call.timeoutMs)), calls[0]?.headers, receive);
-      return calls.every((call) => call.isDone) ? undefined : noResult();
-    } catch (thrown) {
-      return hasResults ? noResult() : this.#failed(ConnectError.from(thrown));
-    } finally {
-      stopExpiry();
-    }
-  }
-
-  #receive(calls: QueuedCall[], { results }: PipelineResponse, header: Headers): void {
-    for (const { index, outcome } of results) {
-      const call = calls[index];
-      if (call === undefined || call.isDone || outcome.case === undefined) {
+  /** Sends one message with the queued calls from `start`, and returns the position of the first call that remains. */
+  #sendMessage(stream: CallStream, start: number, now: number): number {
+    const queue = this.#queue;
+    let next = start;
+    WRITER.length = 0;
+    for (let calls = 0; next < queue.length && calls < MESSAGE_CALLS_MAX; next++) {
+      const call = queue[next] as PendingCall;
+      if (call.hasLeft || call.expire(now)) {
         continue;
       }
 
-      if (outcome.case === "response") {
-        const { method } = call;
-        const message = fromBinary(method.output, outcome.value);
-        call.settle({ stream: false, service: method.parent, method, header, message, trailer: this.#noTrailer });
+      const before = WRITER.length;
+      if (!writeCall(WRITER, call, millisecondsUntil(call.deadline, now))) {
+        call.sendUnary();
+      } else if (WRITER.length > MESSAGE_BYTES_MAX) {
+        WRITER.length = before;
+        break;
       } else {
-        call.settle(outcome.case === "status" ? errorOfStatus(outcome.value, header) : undefined);
+        stream.add(call);
+        calls++;
+      }
+    }
+
+    if (WRITER.length > 0) {
+      stream.rpc.send(WRITER.view());
+    }
+    return next;
+  }
+
+  /** Returns the stream for new calls, and replaces it first if necessary. */
+  #streamFor(now: number): CallStream {
+    if (this.#current !== undefined && (now >= this.#current.openedAt + AGE_MAX_MS || !this.#current.rpc.isCurrent)) {
+      this.#halfClose(this.#current, now);
+    }
+    if (this.#current === undefined) {
+      this.#current = new CallStream(this, this.carrier, now);
+      this.#streams.add(this.#current);
+      this.#wakeAt(now + Math.min(HEADERS_WAIT_MS, IDLE_MS), now);
+    }
+    return this.#current;
+  }
+
+  #halfClose(stream: CallStream, now: number): void {
+    this.#current = undefined;
+    if (stream.hasSent) {
+      stream.closedAt = now;
+      stream.rpc.halfClose();
+    } else {
+      // A proxy that buffers requests would forward a half-closed stream, whose headers would then seem to prove streaming.
+      this.#remove(stream);
+    }
+  }
+
+  /** Cancels a stream, and returns its calls without a result. */
+  #remove(stream: CallStream): PendingCall[] {
+    this.#streams.delete(stream);
+    if (this.#current === stream) {
+      this.#current = undefined;
+    }
+    return stream.cancel();
+  }
+
+  #takeQueue(): PendingCall[] {
+    const queue = this.#queue;
+    this.#queue = [];
+    return queue;
+  }
+
+  accepted(hasSequences: boolean): void {
+    this.#headers = "received";
+    this.announcements.sequences(hasSequences);
+    this.flushSoon();
+  }
+
+  ended(stream: CallStream, error: ConnectError | undefined): void {
+    const wasCurrent = stream === this.#current;
+    const sent = this.#remove(stream);
+    const failure = error && failureOf(error, false);
+    if (error !== undefined && failure?.unsent) {
+      [...sent, ...(wasCurrent ? this.#takeQueue() : [])].forEach((call) => call.fail(error));
+      return;
+    }
+
+    // A node sends a reason only if it has not started the remaining calls. A proxy's rejection comes before any result.
+    const isRejected = error !== undefined && (failure?.error.reason !== "" || (!stream.hasResults && !mayBeTransport(error.code)));
+    const isUnproven = this.carrier.isStreaming && this.#headers !== "received";
+    if (isUnproven || (isRejected && !stream.hasResults)) {
+      this.#pausedUntil = time.now() + PAUSE_MS;
+    }
+    if (this.carrier.isStreaming && !stream.isAccepted && !isUnproven) {
+      this.#headers = "awaited";
+    }
+
+    for (const call of sent) {
+      if (isRejected) {
+        call.sendUnary();
+      } else {
+        call.fail(error !== undefined && mayBeTransport(error.code) ? error : new ConnectError("the stream ended without the call's result", Code.Unavailable));
+      }
+    }
+    this.flushSoon();
+  }
+
+  /** Makes the timer run no later than `at`. */
+  #wakeAt(at: number, now: number): void {
+    if (at < this.#timerAt) {
+      time.clearTimeout(this.#timer);
+      this.#timerAt = at;
+      this.#timer = time.setTimeout(this.#tick, millisecondsUntil(at, now));
+      if (this.#pending === 0) {
+        this.#timer.unref?.();
       }
     }
   }
 
-  /** Handles an error before the first result. */
-  #failed(error: ConnectError): ConnectError | undefined {
-    if (mayBeTransport(error.code)) {
-      return error;
-    }
-
-    // The RPC was rejected, so no call has started.
-    this.#isOffered = false;
-    this.#pausedUntil = performance.now() + PAUSE_MS;
-    return undefined;
-  }
-}
-
-function noResult(): ConnectError {
-  return new ConnectError("the pipeline ended without the call's result", Code.Unavailable);
-}
-
-/** Never returns 0, which means "no timeout". */
-function millisecondsUntil(deadline: number, now: number): number {
-  return Math.max(Math.ceil(deadline - now), 1);
-}
-
-/** Ends `calls` at their deadlines, with one timer for all of them. Returns a function that stops the timer. */
-function expireAtDeadlines(calls: readonly QueuedCall[]): () => void {
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  const expire = (): void => {
-    const now = performance.now();
-    let next = Infinity;
-    for (const call of calls) {
-      if (!call.isDone && call.deadline <= now) {
-        call.settle(new ConnectError("the operation timed out", Code.DeadlineExceeded));
-      }
-      next = call.isDone ? next : Math.min(next, call.deadline);
-    }
-    timer = next < Infinity ? setTimeout(expire, millisecondsUntil(next, now)) : undefined;
+  readonly #tick = (): void => {
+    const now = time.now();
+    this.#timerAt = Infinity;
+    const next = Math.min(this.#expireQueue(now), ...[...this.#streams].map((stream) => this.#maintain(stream, now)));
+    this.#wakeAt(Math.max(next, now + this.#pending / SCANNED_CALLS_PER_MS), now);
+    this.flushSoon();
   };
 
-  expire();
-  return () => clearTimeout(timer);
+  /** Removes the calls that no longer wait from the queue, and returns the earliest deadline of the others. */
+  #expireQueue(now: number): number {
+    const length = this.#queue.length;
+    this.#queue = this.#queue.filter((call) => !call.hasLeft && !call.expire(now));
+    if (this.#queue.length < length) {
+      this.#current?.rpc.abandoned();
+    }
+    return this.#queue.reduce((earliest, call) => Math.min(earliest, call.deadline), Infinity);
+  }
+
+  /** Applies the time limits of a stream and its calls, and returns the time of the next one. */
+  #maintain(stream: CallStream, now: number): number {
+    const deadline = stream.expire(now);
+    if (stream === this.#current) {
+      const lateAt = this.#headers === "awaited" ? stream.openedAt + HEADERS_WAIT_MS : Infinity;
+      if (now >= lateAt) {
+        this.#headers = "late";
+      }
+
+      const idleAt = (this.#queue.length > 0 ? now : this.#lastCallAt) + IDLE_MS;
+      const closeAt = Math.min(idleAt, stream.openedAt + AGE_MAX_MS);
+      if (now < closeAt) {
+        return Math.min(deadline, closeAt, now < lateAt ? lateAt : Infinity);
+      }
+      this.#halfClose(stream, now);
+    }
+
+    if (deadline === Infinity && now >= stream.closedAt + LINGER_MS) {
+      this.#remove(stream);
+    }
+    return this.#streams.has(stream) ? Math.min(deadline, now + LINGER_MS) : Infinity;
+  }
 }
 
-/** False if the caller has given the call its own headers. */
-export function isPlain(headers: HeadersInit | undefined): headers is PlainHeaders {
-  for (const name in headers) {
-    if (name !== EPOCH_HEADER) {
+/** False if the caller has given the call headers that a PipelinedCall has no field for. */
+function isPlain(headers: HeadersInit | undefined): boolean {
+  const values = headers as Record<string, unknown> | undefined;
+  for (const name in values) {
+    if (name !== EPOCH_HEADER && !((name === "traceparent" || name === "tracestate") && typeof values[name] === "string")) {
       return false;
     }
   }
-  return !(headers instanceof Headers);
-}
-
-/** Recognizes most large requests without encoding them. */
-function isLarge(input: MessageInitShape<DescMethodUnary["input"]>): boolean {
-  const { content, patch } = input as Record<string, { value?: { length: number } } | undefined>;
-  return ((content ?? patch)?.value?.length ?? 0) > CALL_BYTES_MAX;
+  return true;
 }

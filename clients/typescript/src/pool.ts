@@ -8,9 +8,8 @@ import type { ClientHttp2Stream, Http2Session } from "node:http2";
 
 import { Code, ConnectError } from "@connectrpc/connect";
 
-import type { Connection as SingleConnection } from "./connection.js";
-
-type Connection = Pick<SingleConnection, "authority" | "request" | "abort">;
+import type { Connection } from "./connection.js";
+import { backgroundTimeout, time, type Timer } from "./time.js";
 
 /** The lowest stream limit that RFC 9113 recommends, and the default of many proxies. */
 const STREAMS_PER_CONNECTION = 100;
@@ -24,12 +23,13 @@ interface StreamConnection {
   readonly connection: Connection;
   /** The number of streams that are open or being opened. */
   reserved: number;
-  idleTimer?: NodeJS.Timeout;
+  idleTimer?: Timer;
 }
 
 /** A session manager for Connect that assigns each request to a connection. */
 export class ConnectionPool {
-  readonly #unary: Connection;
+  /** The connection for unary calls, and for the short-lived Multiplex streams. */
+  readonly unary: Connection;
   readonly #streaming = new Set<StreamConnection>();
   /** The streams of each session, in the order in which they were opened. */
   readonly #streams = new WeakMap<Http2Session, Set<ClientHttp2Stream>>();
@@ -37,20 +37,20 @@ export class ConnectionPool {
   #limit = STREAMS_PER_CONNECTION;
 
   constructor(
-    private readonly open: () => Connection,
+    private readonly open: (isUnary: boolean) => Connection,
     private readonly idleMs = IDLE_MS,
   ) {
-    this.#unary = open();
+    this.unary = open(true);
   }
 
   get authority(): string {
-    return this.#unary.authority;
+    return this.unary.authority;
   }
 
   async request(...given: Parameters<Connection["request"]>): Promise<ClientHttp2Stream> {
     const [, path] = given;
     if (!LONG_LIVED.test(path)) {
-      return this.#unary.request(...given);
+      return this.unary.request(...given);
     }
     const pooled = this.#reserve();
     const stream = await pooled.connection.request(...given).catch((error: unknown) => {
@@ -66,32 +66,32 @@ export class ConnectionPool {
     return stream;
   }
 
-  /** Does nothing, because only the session manager's own pings need it, and `Connection` disables those. */
+  /** Connect calls this for its own keepalive pings. `Session` does not need it. */
   notifyResponseByteRead(): void {}
 
   /** Closes all connections. */
   abort(): void {
-    this.#unary.abort();
+    this.unary.abort();
     this.#streaming.forEach((pooled) => this.#close(pooled));
   }
 
   /** Counts a stream on the first connection with capacity, so that later connections become idle, or on a new one. */
   #reserve(): StreamConnection {
-    const pooled = [...this.#streaming].find(({ reserved }) => reserved < this.#limit) ?? { connection: this.open(), reserved: 0 };
+    const pooled = [...this.#streaming].find(({ reserved }) => reserved < this.#limit) ?? { connection: this.open(false), reserved: 0 };
     this.#streaming.add(pooled);
-    clearTimeout(pooled.idleTimer);
+    time.clearTimeout(pooled.idleTimer);
     pooled.reserved++;
     return pooled;
   }
 
   #release(pooled: StreamConnection): void {
     if (--pooled.reserved === 0 && this.#streaming.has(pooled)) {
-      pooled.idleTimer = setTimeout(() => this.#close(pooled), this.idleMs).unref();
+      pooled.idleTimer = backgroundTimeout(() => this.#close(pooled), this.idleMs);
     }
   }
 
   #close(pooled: StreamConnection): void {
-    clearTimeout(pooled.idleTimer);
+    time.clearTimeout(pooled.idleTimer);
     this.#streaming.delete(pooled);
     pooled.connection.abort();
   }

@@ -4,7 +4,7 @@ import { create } from "@bufbuild/protobuf";
 
 import { CountRequestSchema, RangeRequestSchema, type QueryRequest, type QueryResponse, type RangeResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { text, uint } from "./arguments.js";
-import type { CallOptions, Calls, Stub } from "./calls.js";
+import { attemptOf, type Attempt, type CallOptions, type Calls, type Stub } from "./calls.js";
 import type { ListFolderOptions, RangeOptions, ScanOptions } from "./client-options.js";
 import { folderItems, queryOf } from "./documents.js";
 import { Entry } from "./entry.js";
@@ -16,8 +16,10 @@ import { bounds, freshness, lowerBound, queryRequest, readRoute } from "./reques
 
 const PAGE_SIZE = 1_000;
 
-/** Sends one attempt of a page's request. */
-type Send<Response> = (stub: Stub, call: Parameters<Stub["range"]>[1]) => Promise<Response>;
+/** The methods that read a page. */
+type PageMethod = "range" | "query" | "count";
+type PageRequest<M extends PageMethod> = Parameters<Stub[M]>[0];
+type Page<M extends PageMethod> = Awaited<ReturnType<Stub[M]>>;
 
 /** Range and Count cannot carry membership tests, so `range`, `scan` and `count` call Query if they have one. */
 export type Service = "range" | "query";
@@ -64,18 +66,16 @@ export class Ranges {
 
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), ...queryOf(options), delimiter });
     const itemsOf = (page: RangeResponse) => folderItems(entriesOf(page, request), page.prefixes, request.reverse);
-    return this.#pager(options, request, (stub, call) => stub.range(request, call), itemsOf).items(() => this.calls.check(options.signal));
+    return this.#pager("range", request, options, itemsOf).items(() => this.calls.check(options.signal));
   }
 
   async count(service: Service, options: DocumentQueryOptions): Promise<number> {
     const query = { ...queryRequest(options), countOnly: true };
     const request = usesQuery(service, query) ? query : create(CountRequestSchema, { ...bounds(options), ...freshness(options), filter: query.filter });
-    const send: Send<{ count: bigint; nextPageToken: string }> = (stub, call) =>
-      request.$typeName === query.$typeName ? stub.query(request, call) : stub.count(request, call);
 
     let total = 0;
     do {
-      const page = await this.#fetch(options, send);
+      const page = await (request.$typeName === query.$typeName ? this.#fetch("query", request, options) : this.#fetch("count", request, options));
       total += Number(page.count);
       request.pageToken = page.nextPageToken;
     } while (request.pageToken !== "");
@@ -90,46 +90,47 @@ export class Ranges {
       pageToken: text(pageToken, "pageToken", "INVALID_PAGE_TOKEN"),
     };
 
-    const page = await this.#fetch(options, (stub, call) => stub.query(request, call));
+    const page = await this.#fetch("query", request, options);
     return { entries: entriesOf(page, request), nextPageToken: page.nextPageToken || undefined };
   }
 
   async explain(options: DocumentQueryOptions): Promise<QueryPlan> {
     const limit = pageLimit(options, limitOf(options) ?? Infinity);
     const request = { ...queryRequest(options), ...(limit !== undefined && { limit }), explain: true };
-    return planOf(await this.#fetch(options, (stub, call) => stub.query(request, call)));
+    return planOf(await this.#fetch("query", request, options));
   }
 
   #entryPager(service: Service, query: QueryRequest, options: RangeOptions, timeoutMs?: () => number | undefined): Pager<Entry> {
     const itemsOf = (page: RangeResponse | QueryResponse): Entry[] => entriesOf(page, query);
     if (usesQuery(service, query)) {
-      return this.#pager(options, query, (stub, call) => stub.query(query, call), itemsOf, timeoutMs);
+      return this.#pager("query", query, options, itemsOf, timeoutMs);
     }
 
     const request = create(RangeRequestSchema, { ...bounds(options), ...freshness(options), filter: query.filter, fields: query.fields });
-    return this.#pager(options, request, (stub, call) => stub.range(request, call), itemsOf, timeoutMs);
+    return this.#pager("range", request, options, itemsOf, timeoutMs);
   }
 
-  /** Returns a pager that sets the limit and the token of `request` before `send` sends it. `timeoutMs` returns the timeout of the next page. */
-  #pager<Response extends { nextPageToken: string }, T>(
+  /** Returns a pager that sets the limit and the token of `request` for each page. `timeoutMs` returns the timeout of the next page. */
+  #pager<M extends PageMethod, T>(
+    method: M,
+    request: PageRequest<M> & { limit?: number | undefined; pageToken: string },
     options: RangeOptions,
-    request: { limit?: number | undefined; pageToken: string },
-    send: Send<Response>,
-    itemsOf: (page: Response) => T[],
+    itemsOf: (page: Page<M>) => T[],
     timeoutMs = () => options.timeoutMs,
   ): Pager<T> {
     return new Pager(this.calls.clock, limitOf(options) ?? Infinity, async (atMost, pageToken) => {
       request.limit = pageLimit(options, atMost);
       request.pageToken = pageToken;
-      const page = await this.#fetch(options, send, { signal: options.signal, headers: options.headers, timeoutMs: timeoutMs() });
+      const page = await this.#fetch(method, request, options, { signal: options.signal, headers: options.headers, timeoutMs: timeoutMs() });
       return { items: itemsOf(page), nextPageToken: page.nextPageToken };
     });
   }
 
   /** Reads one page. Closing the client aborts the call, because a browser's channel has no connection to close. */
-  #fetch<Response>(options: ScanOptions, send: Send<Response>, call: CallOptions = options): Promise<Response> {
+  #fetch<M extends PageMethod>(method: M, request: PageRequest<M>, options: ScanOptions, call: CallOptions = options): Promise<Page<M>> {
     const route = readRoute(lowerBound(options), options);
-    return this.calls.abortable(options.signal, (signal) => this.calls.run(false, call, (stub, attempt) => send(stub, { ...attempt, signal }), route));
+    const attempt = attemptOf(method, request) as Attempt<Page<M>>;
+    return this.calls.abortable(options.signal, (signal) => this.calls.run(method, false, call, (stub, given) => attempt(stub, { ...given, signal }), route));
   }
 }
 

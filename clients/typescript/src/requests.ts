@@ -8,6 +8,7 @@ import type { Route } from "./calls.js";
 import type { DeleteOptions, ReadOptions, ScanOptions } from "./client-options.js";
 import { invalid } from "./errors.js";
 import { selectionOf, type DocumentQueryOptions } from "./queries.js";
+import type { Slot } from "./sequences.js";
 
 const CONSISTENCY = {
   linearizable: ConsistencyEnum.LINEARIZABLE,
@@ -36,17 +37,18 @@ export function lowerBound({ prefix = "", start = "" }: Omit<ScanOptions, "filte
 }
 
 /** Returns the fields common to single-key writes. They are built once per call, so that retries share the request id. */
-export function writeFields(key: string, options: DeleteOptions): { ifVersion?: bigint; requestId: string; comment?: string } {
-  const common = { requestId: idOf(options.requestId), ...commentOf(options) };
-  const ifVersion = "ifVersion" in options ? expectedVersion("ifVersion", options.ifVersion) : undefined;
+export function writeFields(key: string, options: DeleteOptions, slot?: Slot): { ifVersion: bigint | undefined; requestId: string; comment: string | undefined } {
+  const requestId = slot?.nextId() ?? idOf(options.requestId);
+  const { comment } = commentOf(options);
+  let ifVersion = "ifVersion" in options ? expectedVersion("ifVersion", options.ifVersion) : undefined;
   if ("ifUnchanged" in options) {
     if (ifVersion !== undefined) {
       throw invalid("INVALID_OPTION", "ifUnchanged and ifVersion are both set; omit one");
     }
-    return { ifVersion: entryVersion("ifUnchanged", key, options.ifUnchanged), ...common };
+    ifVersion = entryVersion("ifUnchanged", key, options.ifUnchanged);
   }
 
-  return ifVersion === undefined ? common : { ifVersion, ...common };
+  return { ifVersion, requestId, comment };
 }
 
 export function freshness({ consistency }: ReadOptions): { consistency?: ConsistencyEnum } {

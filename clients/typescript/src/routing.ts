@@ -103,6 +103,8 @@ export class Router {
   #old = Infinity;
   /** True if the ring has more than one node. */
   hasSeveralNodes = false;
+  /** The headers of a unary call. */
+  headers: Readonly<Record<string, string>> = {};
 
   constructor(
     private readonly calls: Calls,
@@ -121,25 +123,30 @@ export class Router {
       return undefined;
     }
     const { leaders, replicas, keyGroups } = this.#ring;
-    const shard = shardOf(this.#hashes, keyGroup(key, keyGroups), leaders.length);
+    const shard = leaders.length === 1 ? 0 : shardOf(this.#hashes, keyGroup(key, keyGroups), leaders.length);
     const leader = leaders[shard] ?? "";
     const busy = policy === "leader-unless-busy" && leaders.length === 1 && this.calls.writes > LEADER_WRITES_MAX;
-    const healthy = policy === "any-replica" || busy ? (replicas[shard] ?? []).filter((url) => this.#ready.has(url)) : [];
-    const gathering = healthy.find((url) => this.calls.open(url).channel.isGathering?.());
-    const url = gathering ?? healthy[Math.floor(this.calls.clock.random() * healthy.length)] ?? leader;
+    const url = (policy === "any-replica" || busy ? this.#replica(replicas[shard] ?? []) : undefined) ?? leader;
     return this.#ready.has(url) ? { endpoint: url, stub: this.calls.open(url).stub, follower: url !== leader } : undefined;
   }
 
-  /** Returns the headers of a call. */
-  headers(): Record<string, string> {
-    return this.#ring === undefined ? {} : { [EPOCH_HEADER]: this.#ring.epoch };
+  /** Returns a healthy replica: one for which a message is being collected, or else a random one. */
+  #replica(urls: readonly string[]): string | undefined {
+    for (const url of urls) {
+      if (this.#ready.has(url) && this.calls.open(url).pipeline?.isGathering) {
+        return url;
+      }
+    }
+    const healthy = urls.filter((url) => this.#ready.has(url));
+    return healthy[Math.floor(this.calls.clock.random() * healthy.length)];
   }
 
   /** Checks response headers for a different ring epoch. */
-  readonly heard = (headers: Headers): void => {
-    const epoch = headers.get(EPOCH_HEADER);
+  readonly heard = (headers: Headers): void => this.heardEpoch(headers.get(EPOCH_HEADER));
+
+  heardEpoch(epoch: string | null): void {
     this.#wanted ||= epoch !== null && this.#ring !== undefined && epoch !== this.#ring.epoch;
-  };
+  }
 
   /** Records an error that another node might not return. `endpoint` is a replica's URL or an endpoint's index. */
   failed(endpoint: string | number, { kind }: Pick<KvError, "kind">): void {
@@ -197,6 +204,7 @@ export class Router {
       return [];
     }
     this.#ring = ring;
+    this.headers = { [EPOCH_HEADER]: ring.epoch };
     this.#wanted = false;
     this.#old = now + RING_KEPT_MS;
     const used = new Set([...new Set(urlsOf(ring))].filter((url) => url !== "").slice(0, NODES_MAX));

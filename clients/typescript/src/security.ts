@@ -15,6 +15,7 @@ import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 
 import { invalid, type KvError } from "./errors.js";
+import { time } from "./time.js";
 
 /** An internal client option that disables `KVSTORE_SECURITY_DIR`, so that a test server's clients send no real credential. */
 export const IGNORE_ENVIRONMENT = Symbol("ignoreEnvironment");
@@ -41,9 +42,9 @@ export interface Certificates {
 export class Security {
   readonly #directory: string;
   #token: string | undefined;
-  #readAt = performance.now();
+  #readAt = time.now();
   #certificates: Certificates;
-  #certificatesReadAt = performance.now();
+  #certificatesReadAt = time.now();
 
   constructor(
     directory: string,
@@ -58,8 +59,8 @@ export class Security {
   }
 
   token(): string | undefined {
-    if (performance.now() - this.#readAt >= this.tokenKeptMs) {
-      this.#readAt = performance.now();
+    if (time.now() - this.#readAt >= this.tokenKeptMs) {
+      this.#readAt = time.now();
       this.#token = orLast(() => this.#readToken() ?? this.#token, this.#token);
     }
     return this.#token;
@@ -67,8 +68,8 @@ export class Security {
 
   /** Returns the same object until the files change. Reads them unless the last read is more recent than `keptMs`. */
   certificates(keptMs = 0): Certificates {
-    if (performance.now() - this.#certificatesReadAt >= keptMs) {
-      this.#certificatesReadAt = performance.now();
+    if (time.now() - this.#certificatesReadAt >= keptMs) {
+      this.#certificatesReadAt = time.now();
       const next = orLast(() => this.#readCertificates(), this.#certificates);
       if (!isDeepStrictEqual(next, this.#certificates) && this.#mayAdopt(next)) {
         this.#certificates = next;
@@ -81,7 +82,7 @@ export class Security {
   expiry(): string | undefined {
     const { cert } = this.#certificates;
     const end = cert && new Date(new X509Certificate(cert).validTo);
-    if (end === undefined || end.getTime() >= Date.now()) {
+    if (end === undefined || end.getTime() >= time.wall()) {
       return undefined;
     }
     const remedy = "replace it and tls.key with a valid pair, for example from kvstore cert create --renew";
@@ -102,7 +103,7 @@ export class Security {
     if (cert === undefined) {
       return this.#token !== undefined;
     }
-    return Date.parse(new X509Certificate(cert).validFrom) <= Date.now() || this.expiry() !== undefined;
+    return Date.parse(new X509Certificate(cert).validFrom) <= time.wall() || this.expiry() !== undefined;
   }
 
   #readCertificates(): Certificates {
@@ -133,7 +134,7 @@ export class Security {
       throw this.#unfit("tls.key", "does not belong to the certificate in tls.crt");
     }
     const end = new Date(own.validTo);
-    if (end.getTime() < Date.now()) {
+    if (end.getTime() < time.wall()) {
       const day = end.toISOString().slice(0, 10);
       throw this.#unfit("tls.crt", `expired on ${day}; renew it with kvstore cert create --renew`);
     }

@@ -3,6 +3,8 @@
 import { spawn, type ChildProcessWithoutNullStreams } from "node:child_process";
 import type { Socket } from "node:net";
 
+import { time } from "./time.js";
+
 const START_TIMEOUT_MS = 60_000;
 const STOP_TIMEOUT_MS = 30_000;
 const OUTPUT_CHARACTERS_MAX = 16_384;
@@ -103,7 +105,7 @@ function parseAddresses(line: string): Addresses | undefined {
 /** Resolves with `undefined` after the timeout. Its timer keeps Node running during the wait. */
 function within<T>(timeoutMs: number, promise: Promise<T>): Promise<T | undefined> {
   return new Promise((resolve, reject) => {
-    const timer = setTimeout(() => resolve(undefined), timeoutMs);
-    promise.finally(() => clearTimeout(timer)).then(resolve, reject);
+    const timer = time.setTimeout(() => resolve(undefined), timeoutMs);
+    promise.finally(() => time.clearTimeout(timer)).then(resolve, reject);
   });
 }

@@ -129,7 +129,7 @@ export function txnRequest({ when = [], do: operations = [], otherwise = [], req
 
 export async function sendTxn(calls: Calls, request: TxnRequest, options: CallOptions): Promise<TxnResult> {
   const route = writeRoute(someKey(request));
-  const { succeeded, failedConditions, results } = await calls.run(true, options, (stub, call) => stub.txn(request, call), route);
+  const { succeeded, failedConditions, results } = await calls.write("txn", request, options, route);
   return { succeeded, failedConditions, results: results.map(operationResult) };
 }
 

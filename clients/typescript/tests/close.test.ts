@@ -13,16 +13,9 @@ import { Code } from "@connectrpc/connect";
 
 import { Connection } from "../src/connection.js";
 import { Client, KvError } from "../src/node.js";
-import { deadUrl, fake, hang, refusal, watchTimers, type Handlers } from "./fake.js";
+import { deadUrl, fake, hang, refusal, until, watchTimers, type Handlers } from "./fake.js";
 
 const ROOT = fileURLToPath(new URL("../..", import.meta.url));
-
-async function until(what: string, reached: () => boolean): Promise<void> {
-  for (const deadline = performance.now() + 30_000; !reached(); ) {
-    assert.ok(performance.now() < deadline, `not within 30 s: ${what}`);
-    await new Promise((resolve) => setTimeout(resolve, 5));
-  }
-}
 
 const handlers: Handlers = {
   put: () => ({ version: 1n }),
@@ -100,7 +93,7 @@ async function connected(server: net.Server, run: (connection: Connection) => Pr
   server.listen(0, "127.0.0.1");
   await once(server, "listening");
   const { port } = server.address() as AddressInfo;
-  const connection = new Connection(`http://127.0.0.1:${port}`, () => net.connect(port, "127.0.0.1"), 10, pingTimeoutMs);
+  const connection = new Connection(`http://127.0.0.1:${port}`, () => net.connect(port, "127.0.0.1"), { keepAliveMs: 10, pingTimeoutMs });
   try {
     await run(connection);
   } finally {
@@ -133,8 +126,9 @@ test("a server that minds the pings gets half as many", { timeout: 120_000 }, as
   });
   const timers = watchTimers(t, 10);
   await connected(server, async (connection) => {
+    const session = connection.session();
     (await connection.request("GET", "/", {}, {})).resume();
-    await until("the connection has ended", () => connection.state() === "error");
+    await until("the connection has ended", () => !session.isUsable);
     // It may be in flight when the connection is aborted.
     (await connection.request("GET", "/", {}, {})).on("error", () => undefined).resume();
     await until("a pause of twice the time", () => [...timers.waiting.values()].includes(20));

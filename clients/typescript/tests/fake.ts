@@ -1,25 +1,34 @@
 // A fake server: KvService with scripted handlers, on a real socket.
 
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
 import http from "node:http";
 import http2, { type SecureServerOptions } from "node:http2";
 import https from "node:https";
 import net, { type AddressInfo, type Socket } from "node:net";
 import type { TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
 
 import { type Code, ConnectError, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 
 import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_details_pb.js";
-import { AggregationService, HistoryService, KvService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
+import { AggregationService, HistoryService, KvService, PipelineService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Clock } from "../src/calls.js";
 import { grpc, grpcWeb } from "../src/channels.js";
 import type { ClientOptions } from "../src/client-options.js";
 import { BaseClient } from "../src/client.js";
 import type { Router } from "../src/routing.js";
+import { time, type Timer } from "../src/time.js";
 
 export type Handlers = Partial<
-  ServiceImpl<typeof KvService> & ServiceImpl<typeof QueryService> & ServiceImpl<typeof HistoryService> & ServiceImpl<typeof AggregationService>
+  ServiceImpl<typeof KvService> &
+    ServiceImpl<typeof QueryService> &
+    ServiceImpl<typeof HistoryService> &
+    ServiceImpl<typeof AggregationService> &
+    ServiceImpl<typeof PipelineService>
 >;
 
 export interface Fake extends AsyncDisposable {
@@ -45,6 +54,7 @@ export async function fake(
       router.service(KvService, handlers);
       router.service(HistoryService, handlers);
       router.service(AggregationService, handlers);
+      router.service(PipelineService, handlers);
       // Without query handlers, the fake lacks the whole service.
       if (QueryService.methods.some(({ localName }) => localName in handlers)) {
         router.service(QueryService, handlers);
@@ -164,15 +174,17 @@ export function freezeTimers(t: TestContext): { advance(ms: number): void } {
   const { setTimeout: set, clearTimeout: clear } = globalThis;
   let now = 0;
 
-  t.mock.method(globalThis, "setTimeout", (callback: () => void, delay: number) => {
-    const timer = set(() => undefined, 0);
-    pending.set(timer, { due: now + delay, callback });
-    return timer;
-  });
-  t.mock.method(globalThis, "clearTimeout", (timer: NodeJS.Timeout) => {
-    pending.delete(timer);
-    clear(timer);
-  });
+  for (const timers of [globalThis, time] as Pick<typeof time, "setTimeout" | "clearTimeout">[]) {
+    t.mock.method(timers, "setTimeout", (callback: () => void, delay: number) => {
+      const timer = set(() => undefined, 0);
+      pending.set(timer, { due: now + delay, callback });
+      return timer;
+    });
+    t.mock.method(timers, "clearTimeout", (timer: NodeJS.Timeout) => {
+      pending.delete(timer);
+      clear(timer);
+    });
+  }
 
   return {
     advance(ms) {
@@ -186,24 +198,42 @@ export function freezeTimers(t: TestContext): { advance(ms: number): void } {
   };
 }
 
-/** Counts new timers of at least `ms`, and tracks the pending timers with their delays. */
-export function watchTimers(t: TestContext, ms: number): { set: number; waiting: Map<NodeJS.Timeout, number> } {
-  const seen = { set: 0, waiting: new Map<NodeJS.Timeout, number>() };
+/** Counts the new timers of at least `ms` that the client and Connect set, and tracks the pending ones with their delays. */
+export function watchTimers(t: TestContext, ms: number): { set: number; waiting: Map<Timer, number> } {
+  const seen = { set: 0, waiting: new Map<Timer, number>() };
   const { setTimeout: set, clearTimeout: clear } = globalThis;
-  t.mock.method(globalThis, "setTimeout", (callback: () => void, delay: number) => {
-    const timer = set(() => {
+  for (const timers of [globalThis, time] as Pick<typeof time, "setTimeout" | "clearTimeout">[]) {
+    t.mock.method(timers, "setTimeout", (callback: () => void, delay: number) => {
+      const timer = set(() => {
+        seen.waiting.delete(timer);
+        callback();
+      }, delay);
+      if (delay >= ms) {
+        seen.set++;
+        seen.waiting.set(timer, delay);
+      }
+      return timer;
+    });
+    t.mock.method(timers, "clearTimeout", (timer: NodeJS.Timeout) => {
       seen.waiting.delete(timer);
-      callback();
-    }, delay);
-    if (delay >= ms) {
-      seen.set++;
-      seen.waiting.set(timer, delay);
-    }
-    return timer;
-  });
-  t.mock.method(globalThis, "clearTimeout", (timer: NodeJS.Timeout) => {
-    seen.waiting.delete(timer);
-    clear(timer);
-  });
+      clear(timer);
+    });
+  }
   return seen;
+}
+
+/** Runs an ES module that may import this package, and returns its output. It must print no warning. */
+export async function runProgram(program: string, endpoints: string): Promise<string> {
+  const options = { cwd: new URL("../..", import.meta.url), env: { ...process.env, KVSTORE_ENDPOINTS: endpoints, FORCE_COLOR: "0" }, timeout: 60_000 };
+  const { stdout, stderr } = await promisify(execFile)(process.execPath, ["--input-type=module", "--eval", program], options);
+  assert.equal(stderr, "");
+  return stdout;
+}
+
+/** Waits for a condition. */
+export async function until(what: string, reached: () => boolean | Promise<boolean>): Promise<void> {
+  for (const deadline = performance.now() + 30_000; !(await reached()); ) {
+    assert.ok(performance.now() < deadline, `not within 30 s: ${what}`);
+    await sleep(5);
+  }
 }

@@ -250,13 +250,13 @@ test("endpoints are urls or host:port; the environment stands in for them", asyn
 });
 
 test("a socket that does not get connected is given up, one that does is left alone", async (t) => {
-  const timers = watchTimers(t, 50_000);
+  const timers = watchTimers(t, 5_000);
   await using server = await fake({});
   const socket = bounded(net.connect(Number(new URL(server.url).port), "127.0.0.1"), 60_000);
   assert.equal(timers.waiting.size, 1);
   await once(socket, "connect");
   assert.equal(timers.waiting.size, 0);
-  const [error] = (await once(bounded(new net.Socket(), 5), "error")) as [NodeJS.ErrnoException];
+  const [error] = (await once(bounded(new net.Socket(), 8), "error")) as [NodeJS.ErrnoException];
   assert.equal(error.code, "ETIMEDOUT");
 });
 

@@ -8,6 +8,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 
 import { EventKind, type WatchRequest, type WatchResponseSchema } from "../gen/kvstore/v1/kv_pb.js";
 import { applyChange, type Change, type Entry, type KvError, type WatchOptions } from "../src/node.js";
+import { time } from "../src/time.js";
 import { deadUrl, fake, refusal, TestClient, TestClock, type Handlers } from "./fake.js";
 
 type Message = MessageInitShape<typeof WatchResponseSchema>;
@@ -251,7 +252,7 @@ for (const [name, limitMs, messages] of [
 ] as const) {
   test(`a watch leaves a node that is silent ${name}`, { timeout: 30_000 }, async (t) => {
     const { setTimeout: set } = globalThis;
-    const timers = t.mock.method(globalThis, "setTimeout", (callback: () => void, ms: number) => set(callback, ms === limitMs ? 200 : ms));
+    const timers = t.mock.method(time, "setTimeout", (callback: () => void, ms: number) => set(callback, ms === limitMs ? 200 : ms));
     await using first = await fake({
       async *watch(_request, { signal }) {
         yield* messages;
