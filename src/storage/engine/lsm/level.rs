@@ -143,11 +143,17 @@ impl Level {
     pub(crate) fn position(&self, key: &[u8]) -> usize {
         debug_assert_eq!(self.heads.len(), self.tables.len(), "level 0 is not ordered by key");
         let shared = self.prefix.len().min(key.len());
-        match key[..shared].cmp(&self.prefix) {
-            std::cmp::Ordering::Less => return 0,
-            std::cmp::Ordering::Greater => return self.tables.len(),
-            std::cmp::Ordering::Equal => {}
+
+        // An empty `Vec` has a dangling pointer, on which the masked loads of glibc's AVX-512 `memcmp`
+        // are slow enough to double the time of a read that finds nothing.
+        if !self.prefix.is_empty() {
+            match key[..shared].cmp(&self.prefix) {
+                std::cmp::Ordering::Less => return 0,
+                std::cmp::Ordering::Greater => return self.tables.len(),
+                std::cmp::Ordering::Equal => {}
+            }
         }
+
         let head = head(&key[shared..]);
         let from = self.heads.partition_point(|&other| other < head);
         let alike = self.heads[from..].partition_point(|&other| other == head);
