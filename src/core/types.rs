@@ -4,6 +4,7 @@
 //! construction, so the layers below `api/` do not have to check them again.
 
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -168,23 +169,54 @@ impl fmt::Display for ShardId {
 
 /// A client-chosen id of 1 to [`REQUEST_ID_BYTES_MAX`] bytes that makes retries of a write
 /// idempotent. Clones share the string.
+///
+/// A *sequenced* id also has a number, and its text names a client's slot. A shard keeps only the
+/// latest write of a slot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct RequestId(Arc<str>);
+pub struct RequestId {
+    text: Arc<str>,
+    number: Option<NonZeroU64>,
+}
 
 impl RequestId {
     /// Returns `text` as an id; `None` when it is empty or too long.
     pub fn new(text: &str) -> Option<Self> {
-        (1..=REQUEST_ID_BYTES_MAX).contains(&text.len()).then(|| Self(text.into()))
+        let is_valid = (1..=REQUEST_ID_BYTES_MAX).contains(&text.len());
+        is_valid.then(|| Self { text: text.into(), number: None })
+    }
+
+    /// Splits a client's id of the form `kvseq.SLOT.NUMBER` into `kvseq.SLOT` and the number.
+    pub fn split_sequenced(text: &str) -> Option<(&str, NonZeroU64)> {
+        const PREFIX: &str = "kvseq.";
+        const SLOT_DIGITS: usize = 32;
+
+        let (slot, number) = text.split_at_checked(PREFIX.len() + SLOT_DIGITS)?;
+        let is_hex = |digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
+        let is_slot = slot.strip_prefix(PREFIX)?.bytes().all(is_hex);
+
+        // Each number has one spelling, because different ids must stay different.
+        let number = number.strip_prefix('.').filter(|it| !it.starts_with(['0', '+']))?;
+        Some((slot, number.parse().ok().filter(|_| is_slot)?))
+    }
+
+    /// Returns the sequenced id `number` of the slot that this id names.
+    pub fn numbered(self, number: NonZeroU64) -> Self {
+        Self { number: Some(number), ..self }
+    }
+
+    /// Returns the number of a sequenced id.
+    pub const fn number(&self) -> Option<NonZeroU64> {
+        self.number
     }
 
     /// Returns the text.
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
     }
 
-    /// Returns the bytes of the id.
+    /// Returns the bytes of the text.
     pub fn as_bytes(&self) -> &[u8] {
-        self.0.as_bytes()
+        self.text.as_bytes()
     }
 }
 
@@ -257,6 +289,21 @@ mod tests {
     fn shard_id_shows_its_position_and_generation() {
         assert_eq!(ShardId(3).to_string(), "shard-3");
         assert_eq!(ShardId(20_003).to_string(), "shard-3(gen2)");
+    }
+
+    #[test]
+    fn only_the_exact_form_is_a_sequenced_id() {
+        let slot = format!("kvseq.{}", "0f".repeat(16));
+        let split =
+            |text: &str| RequestId::split_sequenced(text).map(|(it, n)| (it.len(), n.get()));
+        assert_eq!(split(&format!("{slot}.17")), Some((slot.len(), 17)));
+
+        for rest in ["", ".", ".0", ".01", ".+1", ".1x", "0.1", ".18446744073709551616"] {
+            assert_eq!(split(&format!("{slot}{rest}")), None, "{rest}");
+        }
+        for other in [slot.to_uppercase(), slot.replace('f', "g"), slot.replacen("0f", "é", 16)] {
+            assert_eq!(split(&format!("{other}.1")), None, "{other}");
+        }
     }
 
     #[test]

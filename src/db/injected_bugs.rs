@@ -42,6 +42,10 @@ pub enum Bug {
     UnorderedRetry,
     /// Retries with the same request id are applied again.
     NoDedup,
+    /// A write with an earlier number than its slot's latest is applied again.
+    AppliedLateDuplicate,
+    /// A merged shard keeps the slot's row that was copied last, instead of the highest number.
+    OverwrittenSlot,
     /// Each replica applies entries using its own clock.
     LocalClock,
     /// A leader timestamps entries with its raw wall clock.

@@ -37,6 +37,8 @@ pub enum Capability {
     InferredTimes,
     /// A transaction may add to several fields of one document.
     FieldAdds,
+    /// A put or delete may have a sequenced request id.
+    SequencedIds,
 }
 
 impl Capability {
@@ -49,7 +51,8 @@ impl Capability {
             | Self::CompleteRecords
             | Self::AtomicReads
             | Self::InferredTimes
-            | Self::FieldAdds => 8,
+            | Self::FieldAdds
+            | Self::SequencedIds => 8,
         }
     }
 }

@@ -14,9 +14,10 @@
 //! | bytes | what |
 //! |---|---|
 //! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas, `15` commit with quota findings, `16` part of a batch |
-//! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition, bit 3 an attribution |
+//! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition, bit 3 an attribution, bit 4 a sequence number |
 //! | slice | attribution, see `attribution.rs` |
 //! | slice | request id |
+//! | varint | the number of a sequenced request id, at least 1; only for a put or a delete, from cluster version 8 |
 //! | varint | ttl in seconds, at least 1 |
 //! | varint | the version that the key must have; delete many: the highest version to delete |
 //! | put | key (slice), kind of value (1), value (slice) |
@@ -112,6 +113,7 @@ const WITH_REQUEST_ID: u8 = 1;
 const WITH_TTL: u8 = 2;
 const WITH_CONDITION: u8 = 4;
 const WITH_ATTRIBUTION: u8 = 8;
+const WITH_SEQUENCE: u8 = 16;
 
 /// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -236,13 +238,18 @@ impl Proposal {
             _ => Some(Attribution::decode(self.0.slice_ref(cursor.slice()?))?),
         };
 
-        let flags = flags & !WITH_ATTRIBUTION;
+        let is_sequenced = flags & WITH_SEQUENCE != 0;
+        let flags = flags & !(WITH_ATTRIBUTION | WITH_SEQUENCE);
         if flags > (WITH_REQUEST_ID | WITH_TTL | WITH_CONDITION) {
             return None;
         }
         let has = |flag: u8| flags & flag != 0;
-        let request_id =
+        let mut request_id =
             if has(WITH_REQUEST_ID) { Some(RequestId::new(read_text(cursor)?)?) } else { None };
+        if is_sequenced {
+            let slot = request_id.filter(|_| matches!(tag, PUT | DELETE))?;
+            request_id = Some(slot.numbered(cursor.varint()?.try_into().ok()?));
+        }
         let ttl = if has(WITH_TTL) { Some(ttl(cursor)?) } else { None };
         let if_version = if has(WITH_CONDITION) { Some(Version(cursor.varint()?)) } else { None };
         let change = match tag {
@@ -358,7 +365,7 @@ pub fn encode_proposal_with<'a>(
         });
 
     let size: usize =
-        commands.clone().map(|it| it.change.size_bytes() + it.attribution_bytes() + 32).sum();
+        commands.clone().map(|it| it.change.size_bytes() + it.attribution_bytes() + 64).sum();
     let count = commands.clone().count();
     let mut buffer = Vec::with_capacity(16 + size);
     buffer.push(match rules {
@@ -421,7 +428,10 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::DeleteMany { upto, .. } => (DELETE_MANY, None, *upto),
     };
     let flag = |present: bool, flag: u8| if present { flag } else { 0 };
+    let number = command.request_id.as_ref().and_then(RequestId::number);
+    assert!(number.is_none() || matches!(tag, PUT | DELETE), "only they have sequenced ids");
     let flags = flag(command.request_id.is_some(), WITH_REQUEST_ID)
+        | flag(number.is_some(), WITH_SEQUENCE)
         | flag(ttl.is_some(), WITH_TTL)
         | flag(if_version.is_some(), WITH_CONDITION)
         | flag(command.attribution.is_some(), WITH_ATTRIBUTION);
@@ -431,6 +441,9 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
     }
     if let Some(id) = &command.request_id {
         put_slice(buffer, id.as_bytes());
+    }
+    if let Some(number) = number {
+        put_varint(buffer, number.get());
     }
     if let Some(seconds) = ttl {
         put_varint(buffer, seconds.get().into());

@@ -88,8 +88,6 @@ pub struct Metrics {
     pub inflight_bytes: IntGauge,
     /// Keys that were found expired and removed.
     pub expired_keys: IntCounter,
-    /// Idempotent retries that returned the stored result for their request id.
-    pub dedup_hits: IntCounter,
     /// Time of each sync of the log to stable storage, in microseconds.
     pub wal_fsync: ExternalHistogram,
     /// The number of writes in each group commit.
@@ -172,11 +170,6 @@ impl Metrics {
             inflight_requests: inflight_requests.with_label_values(&["client"]),
             inflight_bytes: inflight_bytes.with_label_values(&["client"]),
             expired_keys: counter(&registry, "kvstore_expired_keys_total", "Expired keys removed"),
-            dedup_hits: counter(
-                &registry,
-                "kvstore_dedup_hits_total",
-                "Retried writes that were deduplicated by their request id",
-            ),
             log_lines_dropped: counter(
                 &registry,
                 "kvstore_log_lines_dropped_total",

@@ -30,6 +30,8 @@ pub struct ReplicaMetrics {
     pub held: Histogram,
     /// Attempts of cross-shard transactions that were aborted and retried.
     pub txn_retries: IntCounter,
+    /// Idempotent retries that received the stored result for their request id.
+    pub dedup_hits: IntCounter,
     pub checks: CheckMetrics,
     pub indexes: IndexMetrics,
     /// Leases in the shards that this node leads.
@@ -76,6 +78,10 @@ impl Default for ReplicaMetrics {
                 "kvstore_txn_retries_total",
                 "Retries of cross-shard transactions, mostly because of lock conflicts",
             ),
+            dedup_hits: counter(
+                "kvstore_dedup_hits_total",
+                "Retried writes that this node's replicas have deduplicated by their request id",
+            ),
             checks: CheckMetrics::default(),
             indexes: IndexMetrics::default(),
             leases: IntGauge::new("kvstore_leases", "Leases in the shards that this node leads")
@@ -92,7 +98,7 @@ impl Default for ReplicaMetrics {
 impl ReplicaMetrics {
     /// Registers these metrics with `metrics`. Fails if they are already registered.
     pub fn register(&self, metrics: &Metrics) -> prometheus::Result<()> {
-        let collectors: [Box<dyn Collector>; 9] = [
+        let collectors: [Box<dyn Collector>; 10] = [
             Box::new(self.stages.clone()),
             Box::new(self.leader_changes.clone()),
             Box::new(self.snapshots.clone()),
@@ -100,6 +106,7 @@ impl ReplicaMetrics {
             Box::new(self.reads_confirmed.clone()),
             Box::new(self.held.clone()),
             Box::new(self.txn_retries.clone()),
+            Box::new(self.dedup_hits.clone()),
             Box::new(self.leases.clone()),
             Box::new(self.lease_expirations.clone()),
         ];

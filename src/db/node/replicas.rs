@@ -201,6 +201,7 @@ impl ReplicaManager {
         let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;
         if id != GroupId::META {
             state.share_memory(&self.host.settings.budget.entries);
+            state.count_retries_in(&self.host.settings.metrics.dedup_hits);
             let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
             blocking(|| self.shard_clocks.restore_clock(&state, log_term));
             state.set_rules_version(self.shard_clocks.rules_version());

@@ -67,6 +67,8 @@ pub(crate) struct EntryEffect {
     pub(crate) rewrites: Vec<RewriteCost>,
     pub(crate) tenants: ChangedTenants,
     pub(crate) cross_shard_keys: CrossShardKeys,
+    /// The number of commands that were deduplicated by their request ids.
+    pub(crate) retries: u64,
 }
 
 /// An engine read that failed while an entry was applied, or an exceeded [`MemoryPlan`].
@@ -96,6 +98,7 @@ impl EntryEffect {
             rewrites: Vec::new(),
             tenants: Some(Vec::new()),
             cross_shard_keys: CrossShardKeys::default(),
+            retries: 0,
         }
     }
 }
@@ -214,6 +217,7 @@ pub(crate) fn apply_entry_with<'c>(
         debug_assert_eq!(limit.is_some(), outcomes.contains(&Outcome::TooLarge));
 
         let cross_shard_keys = std::mem::take(&mut applying.cross_shard_keys);
+        let retries = applying.retries;
         let (mut batch, head, tenants) = applying.finish(head);
         if !injected_bugs::is(Bug::UnboundedEntry) {
             batch.lift_size_limit();
@@ -226,6 +230,7 @@ pub(crate) fn apply_entry_with<'c>(
             rewrites,
             tenants,
             cross_shard_keys,
+            retries,
         });
     }
 }

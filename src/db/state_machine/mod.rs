@@ -186,6 +186,8 @@ struct CommandBatch<'a> {
     history_work: HistoryWork,
     quota_work: QuotaWork,
     cross_shard_keys: CrossShardKeys,
+    /// The number of commands that received the recorded outcome of an earlier attempt.
+    retries: u64,
     rules: EntryRules,
     /// The large documents that were read from `engine`, which returns even a version only by
     /// reading the whole row.
@@ -222,6 +224,7 @@ impl<'a> CommandBatch<'a> {
             history_work: HistoryWork::default(),
             quota_work: QuotaWork::default(),
             cross_shard_keys: CrossShardKeys::default(),
+            retries: 0,
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
             forgets: false,

@@ -21,7 +21,8 @@
 //! Kinds: `1` JSON text, `2` raw bytes. Outcome tags: `1` put, version (8); `2` delete, deleted
 //! (1); `3` put many, count (4); `4` mismatch, expected and actual version (8 each); `5`
 //! transaction, its outcome (slice); `6` delete many, keys processed and keys deleted (4 each),
-//! newest version to delete (8); `7` lease grant, id (8); `8` a merged record, see `coverage.rs`.
+//! newest version to delete (8); `7` lease grant, id (8); `8` a merged record, see `coverage.rs`;
+//! `9` a slot, see `request_rows.rs`.
 //! From cluster version 8, the flag `80` in the tags `3` and `5` marks a complete record. Only a
 //! complete record has the documents that a transaction read; see [`RecordedOutcome::is_complete`].
 //!

@@ -1,5 +1,9 @@
 //! Reads, writes and merges the request id rows of a shard. `record.rs` and `coverage.rs` define
 //! their formats.
+//!
+//! All ids of one slot share a row, as with the slots of NFSv4.1's sessions. Its value is the tag `9`,
+//! the number of the latest write (8 bytes), and that write's record. A client uses the next number only
+//! after a success, so a lower number is a late duplicate.
 
 use bytes::Bytes;
 use kvstore_core::command::{Change, CopiedRow, Outcome};
@@ -7,26 +11,55 @@ use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::{REQUEST_ID_KEPT, RequestId};
 use kvstore_storage::engine::KeyRange;
 use kvstore_storage::util::time::Timestamp;
+use smallvec::SmallVec;
 
 use super::coverage::Coverage;
 use super::record::{REQUEST, REQUESTS_END, RecordedOutcome, RowKey, request_key};
 use super::{CommandBatch, PendingRow, RowOverlay};
+use crate::injected_bugs::{self, Bug};
+
+/// The first byte of a slot's row.
+const SLOT: u8 = 9;
 
 /// The value of a request row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RequestRecord {
     Outcome(RecordedOutcome),
     Merged(Coverage),
+    /// The latest write of a slot.
+    Slot {
+        number: u64,
+        recorded: RecordedOutcome,
+    },
 }
 
 impl RequestRecord {
     /// Returns `None` if the row is malformed.
     pub(super) fn decode(row: &[u8]) -> Option<Self> {
-        if Coverage::is_encoded_in(row) {
+        if let Some(rest) = row.strip_prefix(&[SLOT]) {
+            let (number, recorded) = rest.split_first_chunk()?;
+            let recorded = RecordedOutcome::decode(recorded)?;
+            Some(Self::Slot { number: u64::from_le_bytes(*number), recorded })
+        } else if Coverage::is_encoded_in(row) {
             Coverage::decode(row).map(Self::Merged)
         } else {
             RecordedOutcome::decode(row).map(Self::Outcome)
         }
+    }
+
+    /// Returns `None` for an outcome that is not recorded.
+    fn encode(&self) -> Option<SmallVec<u8, 64>> {
+        let mut row = SmallVec::new();
+        match self {
+            Self::Outcome(recorded) => row.extend(&recorded.encode()?[..]),
+            Self::Merged(coverage) => row = coverage.encode().into(),
+            Self::Slot { number, recorded } => {
+                row.push(SLOT);
+                row.extend(&number.to_le_bytes());
+                row.extend(&recorded.encode()?[..]);
+            }
+        }
+        Some(row)
     }
 
     /// Combines a target's record with a copied record of the same request id.
@@ -34,6 +67,12 @@ impl RequestRecord {
         match (self, copied) {
             (Self::Merged(stored), Self::Merged(copied)) => Self::Merged(stored.union(copied)),
             (stored, copied) if stored == copied => stored,
+            (Self::Slot { number, recorded }, Self::Slot { number: copied, .. })
+                if number > copied && !injected_bugs::is(Bug::OverwrittenSlot) =>
+            {
+                Self::Slot { number, recorded }
+            }
+            (Self::Slot { .. }, copied @ Self::Slot { .. }) => copied,
             // The outcome of a batch covers the target's whole slice.
             (Self::Outcome(batch), Self::Merged(_)) | (Self::Merged(_), Self::Outcome(batch))
                 if matches!(batch.outcome, Outcome::PutMany { .. }) =>
@@ -72,13 +111,16 @@ pub fn needs_version_8(value: &[u8]) -> bool {
     match RequestRecord::decode(value) {
         Some(RequestRecord::Outcome(recorded)) => recorded.is_complete,
         Some(RequestRecord::Merged(coverage)) => coverage.ranges.iter().any(|it| it.is_complete),
+        Some(RequestRecord::Slot { .. }) => true,
         None => false,
     }
 }
 
-/// True if `row` is a request row for a merged shard. The target combines it with the stored row.
+/// True if `row` is a request row that several sources may have. The target combines it with the
+/// stored row.
 pub fn is_merged(row: &CopiedRow) -> bool {
-    row.key.starts_with(&REQUEST) && row.value.as_deref().is_some_and(Coverage::is_encoded_in)
+    let is_shared = |value: &[u8]| value.starts_with(&[SLOT]) || Coverage::is_encoded_in(value);
+    row.key.starts_with(&REQUEST) && row.value.as_deref().is_some_and(is_shared)
 }
 
 impl CommandBatch<'_> {
@@ -90,7 +132,11 @@ impl CommandBatch<'_> {
     pub(super) fn record_outcome(&mut self, id: &RequestId, change: &Change, outcome: Outcome) {
         let recorded = RecordedOutcome::new(outcome, change, self.rules);
         let expires_at = self.clock.saturating_add(REQUEST_ID_KEPT);
-        self.put_request_row(request_key(id), RequestRecord::Outcome(recorded), expires_at);
+        let record = match id.number() {
+            Some(number) => RequestRecord::Slot { number: number.get(), recorded },
+            None => RequestRecord::Outcome(recorded),
+        };
+        self.put_request_row(request_key(id), record, expires_at);
     }
 
     /// Stores a copied record, of which the target may already have one from another source or from
@@ -141,11 +187,7 @@ impl CommandBatch<'_> {
     }
 
     fn put_request_row(&mut self, key: RowKey, record: RequestRecord, expires_at: Timestamp) {
-        let row = match &record {
-            RequestRecord::Outcome(recorded) => recorded.encode(),
-            RequestRecord::Merged(coverage) => Some(coverage.encode().into()),
-        };
-        let Some(row) = row else { return };
+        let Some(row) = record.encode() else { return };
 
         self.batch.put(&[&key], &[&row], Some(expires_at));
         let row = PendingRow::request(Some(record), Some(expires_at));

@@ -18,15 +18,30 @@ impl CommandBatch<'_> {
         let Some(id) = &command.request_id else { return self.execute_unless_locked(command) };
 
         let change = &command.change;
-        match self.request_record(id)? {
-            Some(RequestRecord::Outcome(earlier)) => self.repeat_outcome(change, earlier),
-            Some(RequestRecord::Merged(coverage)) => self.complete_batch(id, change, &coverage),
-            None => {
-                let outcome = self.execute_unless_locked(command)?;
-                self.record_outcome(id, change, outcome.clone());
-                Ok(outcome)
+        let earlier = match (self.request_record(id)?, id.number().map(u64::from)) {
+            (None, _) => None,
+            (Some(RequestRecord::Outcome(earlier)), None) => Some(earlier),
+            (Some(RequestRecord::Merged(coverage)), None) => {
+                return self.complete_batch(id, change, &coverage);
             }
+            (Some(RequestRecord::Slot { number: latest, recorded }), Some(number))
+                if number >= latest || injected_bugs::is(Bug::AppliedLateDuplicate) =>
+            {
+                (number == latest).then_some(recorded)
+            }
+            (Some(_), _) => return Ok(Outcome::RequestIdReused),
+        };
+
+        if let Some(earlier) = earlier {
+            let outcome = self.repeat_outcome(change, earlier)?;
+            self.retries +=
+                u64::from(!matches!(outcome, Outcome::RequestIdReused | Outcome::Locked));
+            return Ok(outcome);
         }
+
+        let outcome = self.execute_unless_locked(command)?;
+        self.record_outcome(id, change, outcome.clone());
+        Ok(outcome)
     }
 
     fn repeat_outcome(&self, change: &Change, earlier: RecordedOutcome) -> Result<Outcome> {

@@ -5,6 +5,7 @@
 //! | document, and the history of a key | the owner of its key |
 //! | lease, and the request id of its grant | the lease's home |
 //! | request id of a single-key write | the owner of the key. With key groups, as in the next line, because the row does not identify the key's group |
+//! | slot of sequenced request ids | each target that takes over keys of the source, because the row also rejects the slot's earlier writes |
 //! | any other request id | each target that takes over keys of the source. These include a transaction's new primary shard, which owns its lowest key hash |
 //! | locks, decisions, metadata and derived rows | none |
 //!
@@ -100,6 +101,12 @@ impl RowRouter {
                 let original = Bytes::copy_from_slice(value);
                 let targets = self.targets_of(&recorded);
                 targets.map(|target| self.outcome_for(target, &recorded, &original)).collect()
+            }
+            RequestRecord::Slot { .. } => {
+                let value = Bytes::copy_from_slice(value);
+                let weight = value.len();
+                let copy = |target| RoutedRequest { target, value: value.clone(), weight };
+                self.overlapping().map(copy).collect()
             }
             RequestRecord::Merged(coverage) => {
                 let targets = self.overlapping();

@@ -392,6 +392,7 @@ impl CommandBatch<'_> {
             let earlier = match record {
                 RequestRecord::Outcome(earlier) => earlier,
                 RequestRecord::Merged(coverage) => return Ok(merged_commit(commit, &coverage)),
+                RequestRecord::Slot { .. } => return Ok(Outcome::RequestIdReused),
             };
 
             // The request id belongs to a batch put whose keys a split has since spread over
@@ -407,6 +408,7 @@ impl CommandBatch<'_> {
                 return Ok(Outcome::Locked);
             }
 
+            self.retries += 1;
             let is_lost = earlier.has_lost_reads();
             let Outcome::Txn(outcome) = earlier.outcome else { return Ok(earlier.outcome) };
             return Ok(self

@@ -92,8 +92,11 @@ fn commands() -> impl Strategy<Value = Command> {
     });
     prop_oneof![
         step.prop_map(Command::from),
-        (change, id).prop_map(|(change, id)| {
-            let request_id = id.map(|id| RequestId::new(&id).expect("1 to 64 bytes"));
+        (change, id, any::<Option<std::num::NonZeroU64>>()).prop_map(|(change, id, number)| {
+            let mut request_id = id.map(|id| RequestId::new(&id).expect("1 to 64 bytes"));
+            if let (Change::Put { .. } | Change::Delete { .. }, Some(number)) = (&change, number) {
+                request_id = request_id.map(|slot| slot.numbered(number));
+            }
             Command { change, request_id, attribution: None }
         }),
         Just(Command::from(Change::Tick)),

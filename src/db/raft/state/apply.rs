@@ -109,6 +109,7 @@ pub(crate) struct StagedBatch {
     tenants: ChangedTenants,
     cross_shard_keys: CrossShardKeys,
     commands: u64,
+    retries: u64,
     /// The ids of the consistency checks among the commands.
     checks: Vec<u64>,
     pub(crate) rewrites: Vec<RewriteCost>,
@@ -122,8 +123,16 @@ impl StagedBatch {
         checks: Vec<u64>,
         rules: EntryRules,
     ) -> (Self, Outcomes) {
-        let EntryEffect { batch, head, outcomes, limit, rewrites, tenants, cross_shard_keys } =
-            effect;
+        let EntryEffect {
+            batch,
+            head,
+            outcomes,
+            limit,
+            rewrites,
+            tenants,
+            cross_shard_keys,
+            retries,
+        } = effect;
         let commands = outcomes.len() as u64;
         debug_assert!(checks.len() <= outcomes.len(), "each consistency check is a command");
         let staged = Self {
@@ -133,6 +142,7 @@ impl StagedBatch {
             tenants,
             cross_shard_keys,
             commands,
+            retries,
             checks,
             rewrites,
             rules,
@@ -145,6 +155,11 @@ impl ReplicaState {
     /// Makes this replica propose entries with the rules of the cluster version `version`.
     pub(crate) fn set_rules_version(&self, version: u32) {
         self.rules_version.store(version, Ordering::Relaxed);
+    }
+
+    /// Counts the deduplicated retries that this replica applies in `counter`.
+    pub(crate) fn count_retries_in(&self, counter: &prometheus::IntCounter) {
+        self.dedup_hits.get_or_init(|| counter.clone());
     }
 
     /// Makes this replica propose entries with [`EntryRules::Etcd`]. Call this before it proposes any.
@@ -446,6 +461,11 @@ impl ReplicaState {
         self.changed_tenants.note(staged.tenants.as_deref());
         self.notify_watchers(&staged.head);
         self.writes.fetch_add(staged.commands, Ordering::Relaxed);
+        if staged.retries > 0
+            && let Some(counter) = self.dedup_hits.get()
+        {
+            counter.inc_by(staged.retries);
+        }
         Ok(())
     }
 

@@ -139,6 +139,7 @@ pub struct ReplicaState {
     /// The generation number that will identify the engine of the next received snapshot.
     next_generation: AtomicU64,
     writes: AtomicU64,
+    dedup_hits: OnceLock<prometheus::IntCounter>,
     /// The time spent applying entries since it was last taken, in microseconds.
     apply_micros: AtomicU64,
     /// True if a split has closed the shard to writes and linearizable reads.
@@ -210,6 +211,7 @@ impl ReplicaState {
             next_generation: AtomicU64::new(number + 1),
             apply_micros: AtomicU64::new(0),
             writes: AtomicU64::new(0),
+            dedup_hits: OnceLock::new(),
             closed: AtomicBool::new(!head.is_open()),
             locked: LockFlag::new(head.unfinished.held > 0),
             recent_txns: RecentTxns::new(applied.map_or(0, |applied| applied.index)),

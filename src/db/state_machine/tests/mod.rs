@@ -6,6 +6,7 @@ mod quotas;
 mod records;
 mod resumption;
 mod retries;
+mod slots;
 mod steps;
 
 use std::sync::Arc;

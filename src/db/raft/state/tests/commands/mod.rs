@@ -7,6 +7,8 @@ mod catalogs;
 mod copies;
 mod kinds;
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use kvstore_core::command::{
     self, Commit, CommitDecision, Condition, IndexCommand, LeaseCommand, LeaseRef, LeaseScope,
@@ -174,11 +176,14 @@ impl Generator {
         let takes_id = kind == CommandKind::Grant
             || (!change.keys().is_empty() && kind != CommandKind::Prepare);
         let id = (takes_id && self.random.random()).then(|| self.random.random_range(0..50));
-        let command = Command {
-            change,
-            request_id: id.and_then(|id| RequestId::new(&id.to_string())),
-            attribution: None,
-        };
+        let is_single_key = matches!(kind, CommandKind::Put | CommandKind::Delete);
+        let request_id = id.and_then(|id: u64| match NonZeroU64::new(id / 2) {
+            Some(number) if is_single_key && id.is_multiple_of(2) => {
+                Some(RequestId::new(&format!("slot {}", id % 3))?.numbered(number))
+            }
+            _ => RequestId::new(&id.to_string()),
+        });
+        let command = Command { change, request_id, attribution: None };
         let command = if self.random.random() { by("ada", command) } else { command };
         if command.request_id.is_some() {
             self.sent.push(command.clone());
