@@ -76,7 +76,7 @@ pub use self::grpc::direct::DirectRoute;
 pub use self::grpc::routes::kv_service;
 pub use self::http::{Web, http_router};
 use self::kv::snapshots::OpenSnapshots;
-pub use self::middleware::admission::{Admission, AdmissionLayer, InFlight, SESSION};
+pub use self::middleware::admission::{Admission, AdmissionLayer, InFlight};
 use self::middleware::audit::Audit;
 pub use self::middleware::auth::AuthLayer;
 pub use self::middleware::client::ClientConnection;

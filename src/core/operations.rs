@@ -94,6 +94,7 @@ macro_rules! operation_table {
                 unary {}
                 streaming {
                     Pipeline    pipeline(PipelineRequest) -> PipelineResponse           [Known, Unmetered] PipelineStream;
+                    Multiplex   multiplex(Streaming<PipelineRequest>) -> PipelineResponse [Known, Unmetered] MultiplexStream;
                 }
             }
         }

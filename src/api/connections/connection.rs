@@ -58,6 +58,7 @@ use self::resets::Resets;
 pub use self::resets::http2_frames;
 pub(super) use self::retirement::grace_ended;
 use self::retirement::{Retirement, Step};
+use crate::middleware::admission::{MULTIPLEX, SESSION};
 use crate::{ClientCertificate, ClientConnection, ConnectionDraining, StreamSlots, TrafficGate};
 
 /// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
@@ -87,7 +88,7 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 const HTTP1_BUFFER_BYTES: usize = 96 << 10;
 
 /// HTTP/2 flow-control window of each stream.
-pub(super) const STREAM_WINDOW: u32 = 256 << 10;
+pub(crate) const STREAM_WINDOW: u32 = 256 << 10;
 
 /// HTTP/2 flow-control window of the connection. It is much larger than a stream's window, so that
 /// a stalled session does not block other calls. The h2 crate also limits the overhead of buffered
@@ -513,7 +514,7 @@ where
             request.extensions_mut().insert(Arc::clone(caller));
         }
         request.extensions_mut().insert(Arc::clone(&self.client));
-        if request.uri().path() == crate::SESSION {
+        if matches!(request.uri().path(), SESSION | MULTIPLEX) {
             request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
         }
         if let Some(slots) = &self.stream_slots

@@ -8,7 +8,7 @@ pub mod http_client;
 pub mod listen;
 pub mod peer_streams;
 mod ports;
-mod relay;
+pub(crate) mod relay;
 #[cfg(test)]
 #[path = "../../../tests/harness/ports.rs"]
 mod test_ports;

@@ -39,7 +39,7 @@ pub(super) async fn run() {
 
 /// Runs `call`, which must be the only future of its task. Wakeups from other threads go through
 /// this thread's relay, if it has one.
-pub(super) async fn relayed<F: Future>(mut call: Pin<Box<F>>) -> F::Output {
+pub(crate) async fn relayed<F: Future>(mut call: Pin<Box<F>>) -> F::Output {
     let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let waker = match RELAY.with(|relay| relay.get().cloned()) {
         Some(relay) => Arc::new(RelayedCall { task, relay }).into(),

@@ -2,17 +2,20 @@
 //!
 //! This file generates thin adapters over [`Api`] from the operation table.
 //!
-//! `routes` and `direct` assemble the services of the gRPC port, `session` multiplexes requests over a
-//! bidirectional stream, and `health` implements `grpc.health.v1`. `messages` and `buffers` bound
+//! `routes` and `direct` assemble the services of the gRPC port, and `health` implements
+//! `grpc.health.v1`. `messages` and `buffers` bound
 //! the memory that tonic uses, and `encoded` and `range` send responses that are already encoded.
-//! `ordering` orders a session's operations, and `pipeline` runs unary calls that share a message.
+//! `executor` and `ordering` run the operations that share a stream, for the RPCs in `session` and in
+//! `pipeline` with `outbox`.
 
 pub mod buffers;
 pub(super) mod direct;
 pub mod encoded;
+mod executor;
 pub(super) mod health;
 mod messages;
 mod ordering;
+mod outbox;
 pub(super) mod pipeline;
 mod range;
 pub mod routes;
@@ -31,8 +34,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::buffers::{RequestStream, ResponseStream, streaming};
 use self::encoded::streaming_encoded;
-use self::pipeline::pipeline;
-use self::session::Session;
+use self::pipeline::{multiplex, pipeline};
+use self::session::{Session, StreamClient};
 use super::call::{self, Call};
 use super::memory::CallMemory;
 use super::operations::Unary as _;
@@ -125,9 +128,7 @@ async fn session(
 ) -> Reply<ResponseStream<SessionResponse>> {
     api.check_serving().map_err(to_status)?;
 
-    let caller = call::caller(request.extensions());
-    let memory = CallMemory::of(request.extensions());
-    let asked = request.extensions().get().cloned();
-    let session = Session::new(api.clone(), caller, memory, asked, RequestStream::new(request));
+    let client = StreamClient::of(request.extensions());
+    let session = Session::new(api.clone(), client, RequestStream::new(request));
     Ok(streaming(session, STREAM_BUFFER_BYTES))
 }

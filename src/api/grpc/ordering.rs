@@ -77,8 +77,12 @@ impl Keys {
 pub(super) struct PipelinedKey(u64);
 
 impl PipelinedKey {
-    pub(super) fn new(key: &str) -> Self {
-        Self(hash(key))
+    pub(super) fn of(write: &Operation) -> Self {
+        match write {
+            Operation::Put(put) => Self(hash(&put.key)),
+            Operation::Delete(delete) => Self(hash(&delete.key)),
+            _ => unreachable!("only puts and deletes are pipelined"),
+        }
     }
 }
 
@@ -134,8 +138,9 @@ impl KeysInFlight {
         self.pipelined.add_one(key.0).next_turn()
     }
 
-    pub(super) fn remove_pipelined(&mut self, key: PipelinedKey) {
-        self.pipelined.remove(&[key.0]);
+    /// Removes a pipelined write. A write that is not ordered has no key.
+    pub(super) fn remove_pipelined(&mut self, key: Option<PipelinedKey>) {
+        self.pipelined.remove(key.map(|key| key.0).as_slice());
     }
 }
 
@@ -191,12 +196,12 @@ mod tests {
         let conflicting = [put("a"), get, Operation::RevokeLease(RevokeLeaseRequest { id: 7 })];
 
         let mut in_flight = KeysInFlight::default();
-        let _turn = in_flight.add_pipelined(PipelinedKey::new("a"));
+        let _turn = in_flight.add_pipelined(PipelinedKey::of(&put("a")));
         assert!(!in_flight.blocks(&put("a"), true));
         assert!(!in_flight.blocks(&put("b"), false));
         assert!(conflicting.iter().all(|operation| in_flight.blocks(operation, false)));
 
-        in_flight.remove_pipelined(PipelinedKey::new("a"));
+        in_flight.remove_pipelined(Some(PipelinedKey::of(&put("a"))));
         assert!(!conflicting.iter().any(|operation| in_flight.blocks(operation, false)));
     }
 

@@ -1,250 +1,220 @@
-//! `Pipeline`: unary calls that share one request, after TiKV's `BatchCommands`.
+//! `Pipeline` and `Multiplex`: encoded unary calls that share messages, after TiKV's `BatchCommands`.
+//! `Pipeline` has one request message, so that browsers can use it, and `Multiplex` a stream of them.
 //!
-//! Unlike TiKV's, the RPC is not a long-lived stream. Credentials, ring epochs, draining and load
-//! balancing therefore work as for any unary call, and browsers can use it.
-//!
-//! Each call runs its unary handler with its own deadline, limits, trace and audit entry. Results are
-//! streamed in completion order, so a slow call delays no other call.
+//! This file decodes the calls for the [`Executor`] and encodes their results. Each call has its own
+//! deadline, limits, trace and audit entry. `outbox` collects the results into messages.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::{self, FuturesUnordered};
-use futures::{FutureExt as _, Stream, StreamExt as _};
-use kvstore_core::access::{CallPermit, Caller};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::Extensions;
+use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
-use kvstore_db::budget::Charge;
-use kvstore_db::tasks;
+use kvstore_core::types::RequestLimits;
 use kvstore_net::proto::v1::pipelined_result::Outcome;
+use kvstore_net::proto::v1::session_request::Operation;
+use kvstore_net::proto::v1::session_response::Result as Response;
 use kvstore_net::proto::v1::{PipelineRequest, PipelineResponse, PipelinedCall, PipelinedResult};
-use kvstore_storage::util::time::{Clock as _, SystemClock};
 use prost::Message;
-use tokio::sync::mpsc;
-use tokio_util::task::AbortOnDropHandle;
-use tonic::Request;
 use tonic::metadata::MetadataValue;
+use tonic::{Request, Status, Streaming};
 
-use super::buffers::{ResponseStream, streaming};
-use super::{Reply, STREAM_BUFFER_BYTES, to_status};
-use crate::call::Call;
-use crate::memory::{CALL_BYTES, COVERED_BYTES, CallMemory};
-use crate::middleware::admission::CallAdmission;
-use crate::middleware::audit::AuditedCall;
-use crate::middleware::trace::{CallTracer, record_grpc_code};
-use crate::{Api, status};
+use super::buffers::{RequestStream, ResponseStream, streaming};
+use super::executor::{Completion, Executor, Mode, StreamClient, Submission, Tag};
+use super::{Reply, STREAM_BUFFER_BYTES, outbox, to_status};
+use crate::middleware::admission::{CallAdmission, ORDERED_HEADER};
+use crate::middleware::trace::CallTracer;
+use crate::{Api, elements};
 
-/// The response header with which a node offers pipelining.
+/// The response header with which a node offers `Pipeline`.
 pub(crate) const OFFER_HEADER: &str = "kvstore-pipeline";
 
-/// Maximum size of a request.
-pub(super) const REQUEST_BYTES_MAX: usize = 128 << 10;
+/// The response header of `Multiplex` that allows sequenced request ids.
+const SEQUENCES_HEADER: &str = "kvstore-sequences";
 
-/// Maximum number of calls in a request.
+/// Maximum number of calls in a message.
 const CALLS_MAX: usize = 256;
 
-/// A get of a larger value is declined. Its own RPC is interleaved with the other results.
-const VALUE_BYTES_MAX: usize = 32 << 10;
-
-/// A response message is sent once it has this size.
-const RESPONSE_BYTES: usize = 16 << 10;
-
-/// The methods that a pipeline carries. Each has one key, and no list.
-const METHODS: [(&str, Rpc); 5] = [
-    ("Get", Rpc::Get),
-    ("Put", Rpc::Put),
-    ("Delete", Rpc::Delete),
-    ("Patch", Rpc::Patch),
-    ("Touch", Rpc::Touch),
-];
-
-/// What the calls of one request share.
-struct Pipeline {
-    api: Api,
-    caller: Caller,
-    memory: CallMemory,
-    /// `None` for a request that bypasses admission control.
-    admission: Option<CallAdmission>,
-    /// `None` if authentication is disabled.
-    audited: Option<AuditedCall>,
-    tracer: CallTracer,
+/// True if independent calls of `rpc` may share messages. Each such method has one key, and no list.
+pub(super) const fn carries(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Get | Rpc::Put | Rpc::Delete | Rpc::Patch | Rpc::Touch)
 }
 
-/// A call that counts against its client's limits.
-struct AdmittedCall {
-    call: Call,
-    _permit: Option<CallPermit>,
-    _slot: Option<Charge>,
-}
-
-/// A result, which counts against the client's memory budget until the transport takes it.
-type ChargedResult = (PipelinedResult, CallMemory);
-
-type RunningCalls = FuturesUnordered<BoxFuture<'static, ChargedResult>>;
-
-/// True if a pipeline can carry calls of `rpc`.
-pub(super) fn carries(rpc: Rpc) -> bool {
-    METHODS.iter().any(|(_, it)| *it == rpc)
-}
-
-/// Starts the calls of `request`, and responds as soon as the first has completed.
+/// Starts the calls of one message.
+#[expect(clippy::unused_async, reason = "all streaming handlers return a future")]
 pub(super) async fn pipeline(
     api: &Api,
     request: Request<PipelineRequest>,
 ) -> Reply<ResponseStream<PipelineResponse>> {
-    let admission = request.extensions().get().cloned();
-    let audited = request.extensions().get().cloned();
-    let tracer = request.extensions().get().cloned().unwrap_or_default();
-    let (request, Call { caller, memory, .. }) = api.call(request)?;
-    check_length(request.calls.len()).map_err(to_status)?;
-    api.0.metrics.pipelined(request.calls.len());
+    let (_, extensions, message) = request.into_parts();
+    let mut client = StreamClient::of(&extensions);
+    api.renew(&mut client.caller).and_then(|()| check_length(&message)).map_err(to_status)?;
 
-    let pipeline =
-        Arc::new(Pipeline { api: api.clone(), caller, memory, admission, audited, tracer });
-    let calls = (0..).zip(request.calls).map(|(index, call)| pipeline.start(index, call));
-    let mut running: RunningCalls = calls.collect();
+    let admission = extensions.get::<CallAdmission>();
+    let waited = admission.map_or(Duration::ZERO, |admission| admission.arrived.elapsed());
+    let decoder = CallDecoder::new(api, &extensions, false, waited);
+    let messages = stream::iter([Ok(message)]).boxed();
+    Ok(run(api, client, Mode::Independent(admission.cloned()), decoder, messages))
+}
 
-    let first = next_results(&mut running).await;
-    let rest = (!running.is_empty()).then(|| finish_in_background(running));
-    let messages = stream::iter(first).chain(stream::iter(rest).flatten()).map(|results| {
-        let message =
-            PipelineResponse { results: results.into_iter().map(|(result, _)| result).collect() };
-        Ok(message)
-    });
+/// Starts the calls of each message as it arrives.
+#[expect(clippy::unused_async, reason = "all streaming handlers return a future")]
+pub(super) async fn multiplex(
+    api: &Api,
+    request: Request<Streaming<PipelineRequest>>,
+) -> Reply<ResponseStream<PipelineResponse>> {
+    api.check_serving().map_err(to_status)?;
 
-    // Otherwise nginx would buffer a gRPC-Web response until its slowest call has completed.
-    let mut response = streaming(messages, STREAM_BUFFER_BYTES);
-    response.metadata_mut().insert("x-accel-buffering", MetadataValue::from_static("no"));
+    let extensions = request.extensions();
+    let is_ordered = request.metadata().contains_key(ORDERED_HEADER);
+    let mode =
+        if is_ordered { Mode::Ordered } else { Mode::Independent(extensions.get().cloned()) };
+    let client = StreamClient::of(extensions);
+    let decoder = CallDecoder::new(api, extensions, is_ordered, Duration::ZERO);
+
+    let mut response = run(api, client, mode, decoder, RequestStream::new(request).boxed());
+    if api.has_capability(Capability::SequencedIds).is_ok_and(|has| has) {
+        response.metadata_mut().insert(SEQUENCES_HEADER, MetadataValue::from_static("1"));
+    }
     Ok(response)
 }
 
-fn check_length(calls: usize) -> Result<()> {
-    match calls {
+fn run(
+    api: &Api,
+    client: StreamClient,
+    mode: Mode,
+    mut decoder: CallDecoder,
+    messages: BoxStream<'static, Result<PipelineRequest, Status>>,
+) -> tonic::Response<ResponseStream<PipelineResponse>> {
+    let node = api.clone();
+    let calls = messages.map(move |message| {
+        let message = message?;
+        check_length(&message).map_err(to_status)?;
+        node.0.metrics.pipelined(message.calls.len());
+        Ok::<_, Status>(stream::iter(message.calls.into_iter().map(Ok::<_, Status>)))
+    });
+    let submissions = calls.try_flatten().map_ok(move |call| decoder.decode(call)).boxed();
+
+    let account = client.memory.account().cloned();
+    let executor = Executor::new(api.clone(), client, mode, submissions);
+    let results = outbox::start(api, executor, account.as_ref());
+
+    // Otherwise nginx would buffer a gRPC-Web response until its slowest call has completed.
+    let mut response = streaming(results, STREAM_BUFFER_BYTES);
+    response.metadata_mut().insert("x-accel-buffering", MetadataValue::from_static("no"));
+    response
+}
+
+fn check_length(message: &PipelineRequest) -> Result<()> {
+    match message.calls.len() {
         0 => Err(Error::new(Reason::InvalidRequest, "calls is empty").with("field", "calls")),
         1..=CALLS_MAX => Ok(()),
-        _ => Err(Error::limit("calls of a pipeline", "calls", CALLS_MAX, calls, "entries")),
+        calls => Err(Error::limit("calls of a pipeline", "calls", CALLS_MAX, calls, "entries")),
     }
 }
 
-/// Waits for a result, and returns it with the other results that are ready.
-async fn next_results(running: &mut RunningCalls) -> Option<Vec<ChargedResult>> {
-    let mut results = Vec::with_capacity(running.len());
-    let mut bytes = 0;
+/// Turns the calls of one RPC into operations.
+struct CallDecoder {
+    limits: RequestLimits,
+    tracer: CallTracer,
+    is_ordered: bool,
+    /// The time that the upload took, which counts towards each call's timeout.
+    waited: Duration,
+    next_index: u32,
+}
 
-    let mut next = Some(running.next().await?);
-    while let Some(charged) = next {
-        bytes += charged.0.encoded_len();
-        results.push(charged);
-        next = (bytes < RESPONSE_BYTES).then(|| running.next().now_or_never()).flatten().flatten();
+impl CallDecoder {
+    fn new(api: &Api, extensions: &Extensions, is_ordered: bool, waited: Duration) -> Self {
+        let tracer = extensions.get().cloned().unwrap_or_default();
+        Self { limits: *api.limits(), tracer, is_ordered, waited, next_index: 0 }
     }
-    Some(results)
-}
 
-/// Runs the calls in a task, so that a client that stops reading can neither stall them nor keep
-/// their request slots. Dropping the stream cancels them.
-fn finish_in_background(mut running: RunningCalls) -> impl Stream<Item = Vec<ChargedResult>> {
-    let (sender, mut receiver) = mpsc::channel(running.len());
-    let task = AbortOnDropHandle::new(tasks::spawn(async move {
-        while let Some(results) = next_results(&mut running).await {
-            // The channel has space for every result, so this fails only after a cancellation.
-            drop(sender.try_send(results));
-        }
-    }));
+    fn decode(&mut self, call: PipelinedCall) -> Submission {
+        let id = self.next_index.into();
+        self.next_index = self.next_index.wrapping_add(1);
 
-    stream::poll_fn(move |context| {
-        _ = &task;
-        receiver.poll_recv(context)
-    })
-}
-
-impl Pipeline {
-    /// Admits a call, and returns the future that runs it.
-    fn start(
-        self: &Arc<Self>,
-        index: u32,
-        call: PipelinedCall,
-    ) -> BoxFuture<'static, ChargedResult> {
-        let result = move |outcome| PipelinedResult { index, outcome: Some(outcome) };
-
-        let method = METHODS.iter().find(|(name, _)| *name == call.method);
-        let is_allowed = call.request.len() <= self.api.limits().request_bytes;
-        let Some(&(_, rpc)) = method.filter(|_| is_allowed) else {
-            return std::future::ready((result(Outcome::Declined(true)), CallMemory::default()))
-                .boxed();
+        let rpc = rpc_of(&call.method).filter(|rpc| self.is_ordered || carries(*rpc));
+        let operation = match rpc {
+            Some(rpc) => self.operation(rpc, &call.request).map(Some),
+            None if self.is_ordered => {
+                let message = "the method is not an operation of a session";
+                Err(Error::new(Reason::InvalidRequest, message).with("field", "method"))
+            }
+            None => Ok(None),
         };
 
-        let (trace, mut span) = self.tracer.begin(rpc.path());
-        let admitted = self.admit(&call);
-        let memory = admitted.as_ref().map_or_default(|it| it.call.memory.clone());
-        let pipeline = Arc::clone(self);
-
-        Box::pin(trace.scope(async move {
-            let response = match admitted {
-                Ok(admitted) => pipeline.run(rpc, call.request, admitted).await,
-                Err(error) => Err(error),
-            };
-            if let (Err(error), Some(span)) = (&response, &mut span) {
-                record_grpc_code(span, status::codes(error.kind()).0);
-            }
-
-            let outcome = match response {
-                Ok(Some(response)) => Outcome::Response(response),
-                Ok(None) => Outcome::Declined(true),
-                Err(error) => pipeline.fail(rpc, &error),
-            };
-            (memory.hold(result(outcome)), memory)
-        }))
-    }
-
-    /// Does what the authentication and admission layers do for a unary call.
-    fn admit(&self, pipelined: &PipelinedCall) -> Result<AdmittedCall> {
-        let permit = self.caller.enter(|| SystemClock.steady())?;
-        let slot = self.admission.as_ref().map(CallAdmission::take_slot).transpose()?;
-        let bytes = CALL_BYTES + pipelined.request.len().saturating_sub(COVERED_BYTES);
-        let memory = self.memory.sibling(bytes)?;
-
-        let timeout = Some(pipelined.timeout_ms).filter(|it| *it > 0);
-        let timeout = timeout.map(|it| Duration::from_millis(it.into()));
-        let waited = self.admission.as_ref().map_or(Duration::ZERO, |it| it.arrived.elapsed());
-        let call = Call::within(self.caller.clone(), timeout, self.api.limits()).backdated(waited);
-        Ok(AdmittedCall { call: call.charged_to(memory), _permit: permit, _slot: slot })
-    }
-
-    /// Runs the handler of `rpc`. Returns the encoded response, or `None` to decline the call.
-    async fn run(&self, rpc: Rpc, request: Bytes, admitted: AdmittedCall) -> Result<Option<Bytes>> {
-        let AdmittedCall { call, _permit, _slot } = admitted;
-        let api = &self.api;
-
-        // The rare handlers are boxed, because every call would otherwise be as large as theirs.
-        let response = match rpc {
-            Rpc::Get => {
-                let response = api.get_small(decode(request)?, call, VALUE_BYTES_MAX).await?;
-                response.map(|response| response.encode_to_vec())
-            }
-            Rpc::Put => Some(api.put(decode(request)?, call).await?.encode_to_vec()),
-            Rpc::Delete => Some(api.delete(decode(request)?, call).await?.encode_to_vec()),
-            Rpc::Patch => Some(Box::pin(api.patch(decode(request)?, call)).await?.encode_to_vec()),
-            Rpc::Touch => Some(Box::pin(api.touch(decode(request)?, call)).await?.encode_to_vec()),
-            other => unreachable!("a pipeline does not carry {other:?}"),
-        };
-        Ok(response.map(Bytes::from))
-    }
-
-    fn fail(&self, rpc: Rpc, error: &Error) -> Outcome {
-        if let Some(audited) = &self.audited {
-            self.api.0.audit.refused(Some(&self.caller), &audited.of_inner_call(rpc.path()), error);
+        let begin = |rpc: Rpc| self.tracer.begin(rpc.path(), &call.traceparent, &call.tracestate);
+        let (trace, span) = rpc.map_or_default(begin);
+        let timeout = Some(call.timeout_ms).filter(|it| *it > 0);
+        Submission {
+            tag: Tag { id, rpc, trace, span: span.map(Box::new) },
+            operation,
+            timeout: timeout.map(|it| Duration::from_millis(it.into())),
+            waited: self.waited,
         }
-        Outcome::Status(status::to_rpc(error))
+    }
+
+    /// Decodes a copy of `request`, so that a stored value does not keep the whole message alive.
+    fn operation(&self, rpc: Rpc, request: &[u8]) -> Result<Operation> {
+        let elements = match rpc {
+            Rpc::RenewLeases => elements::in_packed(request),
+            _ if carries(rpc) => 0,
+            _ => elements::in_protobuf(request, false),
+        };
+        elements::check(elements, &self.limits)?;
+
+        decode_operation(rpc, request).map_err(|cause| {
+            let message = format!("the request of a pipelined call is malformed: {cause}");
+            Error::new(Reason::InvalidRequest, message).with("field", "request")
+        })
     }
 }
 
-/// Decodes a copy of `request`, so that a stored value does not keep the whole message alive.
-#[expect(clippy::needless_pass_by_value, reason = "releases the message before the call runs")]
-fn decode<M: Message + Default>(request: Bytes) -> Result<M> {
-    M::decode(&request[..]).map_err(|cause| {
-        let message = format!("the request of a pipelined call is malformed: {cause}");
-        Error::new(Reason::InvalidRequest, message).with("field", "request")
-    })
+impl From<Completion> for PipelinedResult {
+    fn from(Completion { id, response }: Completion) -> Self {
+        let index = u32::try_from(id).expect("the id is the index of a call");
+        Self { index, outcome: Some(response.map_or(Outcome::Declined(true), encode_response)) }
+    }
 }
+
+/// Expands to its second argument. The first selects the rows of the table that sessions offer.
+macro_rules! offered {
+    ($start:ident, $value:expr) => {
+        $value
+    };
+}
+
+macro_rules! define_codec {
+    ($(service $module:ident::$service:ident {
+        unary { $($rpc:ident $handler:ident $request:tt -> $response:ident $class:tt $($start:ident)?;)* }
+        streaming $streaming:tt
+    })*) => {
+        /// Returns the RPC of a method that sessions offer.
+        fn rpc_of(method: &str) -> Option<Rpc> {
+            match method {
+                $($($(stringify!($rpc) => offered!($start, Some(Rpc::$rpc)),)?)*)*
+                _ => None,
+            }
+        }
+
+        fn decode_operation(rpc: Rpc, request: &[u8]) -> Result<Operation, prost::DecodeError> {
+            match rpc {
+                $($($(Rpc::$rpc => offered!($start, Message::decode(request).map(Operation::$rpc)),)?)*)*
+                other => unreachable!("a session does not offer {other:?}"),
+            }
+        }
+
+        fn encode_response(response: Response) -> Outcome {
+            let encoded = match response {
+                $($($(Response::$rpc(message) => offered!($start, message.encode_to_vec()),)?)*)*
+                Response::Status(status) => return Outcome::Status(status),
+            };
+            Outcome::Response(Bytes::from(encoded))
+        }
+    };
+}
+
+kvstore_core::operation_table!(define_codec);

@@ -27,7 +27,6 @@ use tower::Service;
 use super::buffers::{RenewedEncoder, SharedRequests};
 use super::encoded::EncodedResponse;
 use super::messages::RequestMessages;
-use super::pipeline;
 use super::range::RangeRoute;
 use crate::grpc::health::HealthService;
 use crate::middleware::admission::streams_requests;
@@ -64,20 +63,16 @@ pub fn kv_service(
 /// Returns all gRPC services except the admin services.
 pub fn public_services(api: &Api, health: Arc<Health>) -> Routes {
     let bounds = Bounds::of(api);
-    let pipeline_bounds = Bounds { request_bytes: pipeline::REQUEST_BYTES_MAX, ..bounds.clone() };
 
     // The generated servers have the same methods, but no common trait.
     macro_rules! data_service {
-        ($server:ident) => {
-            data_service!($server, bounds)
-        };
-        ($server:ident, $bounds:ident) => {{
+        ($server:ident) => {{
             let server = $server::new(api.clone())
-                .max_decoding_message_size($bounds.request_bytes)
-                .max_encoding_message_size($bounds.response_bytes)
+                .max_decoding_message_size(bounds.request_bytes)
+                .max_encoding_message_size(bounds.response_bytes)
                 .accept_compressed(CompressionEncoding::Gzip)
                 .accept_compressed(CompressionEncoding::Zstd);
-            EpochService { inner: $bounds.around(server), api: api.clone() }
+            EpochService { inner: bounds.around(server), api: api.clone() }
         }};
     }
 
@@ -89,7 +84,7 @@ pub fn public_services(api: &Api, health: Arc<Health>) -> Routes {
         .add_service(data_service!(UsageServiceServer))
         .add_service(data_service!(HistoryServiceServer))
         .add_service(data_service!(PastStateServiceServer))
-        .add_service(data_service!(PipelineServiceServer, pipeline_bounds));
+        .add_service(data_service!(PipelineServiceServer));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
     routes.routes()
 }

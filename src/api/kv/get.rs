@@ -6,7 +6,7 @@ use kvstore_core::access::{Caller, Permission, allow};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::{Key, LeaseId, Value, Version};
-use kvstore_db::router::Freshness;
+use kvstore_db::router::{Freshness, SizedRead};
 use kvstore_db::shard::ReadDocument;
 use kvstore_json::Pointer;
 use kvstore_net::proto::v1::{GetRequest, GetResponse, get_response};
@@ -14,6 +14,9 @@ use kvstore_net::proto::v1::{GetRequest, GetResponse, get_response};
 use super::{json_text, selection, validate};
 use crate::memory::CallMemory;
 use crate::{Api, call::Call};
+
+/// The largest value that a get fetches from another node before it has reserved memory.
+const UNRESERVED_BYTES_MAX: usize = 16 << 10;
 
 /// The result of attempting a read without waiting.
 pub(crate) enum GetAttempt {
@@ -33,9 +36,9 @@ pub(crate) struct WaitingGet {
 }
 
 impl WaitingGet {
-    /// Returns the memory that the key and the pointer use.
-    pub(crate) fn bytes(&self) -> usize {
-        self.key().len() + self.pointer.as_deref().map_or(0, selection::pointer_bytes)
+    /// Returns the memory that the parsed pointer uses.
+    pub(crate) fn pointer_bytes(&self) -> usize {
+        self.pointer.as_deref().map_or(0, selection::pointer_bytes)
     }
 
     pub(crate) fn key(&self) -> &str {
@@ -48,20 +51,10 @@ impl Api {
     pub async fn get(&self, request: GetRequest, call: Call) -> Result<GetResponse> {
         match self.get_now(request, &call.caller, &call.memory, usize::MAX)? {
             GetAttempt::Done(response) => Ok(response),
-            GetAttempt::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
-        }
-    }
-
-    /// Reads one key. Returns `None`, and records no call, if its value exceeds `bytes_max`.
-    pub(crate) async fn get_small(
-        &self,
-        request: GetRequest,
-        call: Call,
-        bytes_max: usize,
-    ) -> Result<Option<GetResponse>> {
-        match self.get_now(request, &call.caller, &call.memory, bytes_max)? {
-            GetAttempt::Done(response) => Ok(Some(response)),
-            GetAttempt::Wait(read) => Box::pin(self.get_fresh_up_to(read, call, bytes_max)).await,
+            GetAttempt::Wait(read) => {
+                let response = Box::pin(self.get_fresh(read, call, usize::MAX)).await?;
+                Ok(response.expect("no value exceeds the limit"))
+            }
         }
     }
 
@@ -107,13 +100,8 @@ impl Api {
     }
 
     /// Reads one key, after waiting until the read can be served at the requested consistency
-    /// level.
-    pub(crate) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
-        let response = self.get_fresh_up_to(read, call, usize::MAX).await?;
-        Ok(response.expect("no value exceeds the limit"))
-    }
-
-    async fn get_fresh_up_to(
+    /// level. Returns `None`, and records no call, if the value exceeds `bytes_max`.
+    pub(crate) async fn get_fresh(
         &self,
         read: WaitingGet,
         call: Call,
@@ -122,15 +110,31 @@ impl Api {
         let WaitingGet { key, pointer, freshness, started } = read;
         let response = async {
             let router = self.router(allow(&call.caller, Permission::Read(&key))?);
-            let mut document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
-            let bytes = value_bytes(document.as_ref());
-            if bytes <= bytes_max && !call.memory.try_reserve_response(bytes) {
-                // The value's size is known only after reading it. Drop the value while waiting for
-                // that much memory, and then read the key again.
-                drop(document);
-                call.memory.reserve_response(bytes, call.deadline).await?;
-                document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
-            }
+            let read = |bytes_max| {
+                router.read_key_up_to(key.as_bytes(), bytes_max, freshness, call.deadline)
+            };
+
+            // The value's size is known only after reading it. A value that must wait for memory is
+            // dropped, and read again afterwards.
+            let mut reserved = UNRESERVED_BYTES_MAX;
+            let document = loop {
+                let bytes = match read(reserved).await? {
+                    SizedRead::Found(document) => {
+                        let bytes = value_bytes(document.as_ref());
+                        if bytes > bytes_max
+                            || reserved > UNRESERVED_BYTES_MAX && bytes <= reserved
+                            || call.memory.try_reserve_response(bytes)
+                        {
+                            break document;
+                        }
+                        bytes
+                    }
+                    SizedRead::TooLarge { bytes } if bytes > bytes_max => return Ok(None),
+                    SizedRead::TooLarge { bytes } => bytes,
+                };
+                reserved = bytes.max(UNRESERVED_BYTES_MAX + 1);
+                call.memory.reserve_response(reserved, call.deadline).await?;
+            };
             let is_small = value_bytes(document.as_ref()) <= bytes_max;
             is_small.then(|| found(document, pointer.as_deref())).transpose()
         };

@@ -43,6 +43,7 @@ use std::future::Future;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvstore_core::access::{Permission, allow};
+use kvstore_core::cluster::Capability;
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::operations::Rpc;
 use kvstore_core::types::{Key, RequestId, Value, Version};
@@ -125,8 +126,22 @@ impl Api {
             value,
             ttl: validate::ttl(ttl)?,
             if_version: if_version.map(Version),
-            request_id: call.request_id(request_id.as_deref())?,
+            request_id: self.single_key_id(request_id.as_deref(), call)?,
         })
+    }
+
+    /// Validates the request id of a plain put or a delete, which may be sequenced.
+    fn single_key_id(&self, text: Option<&str>, call: &Call) -> Result<Option<RequestId>> {
+        let Some((slot, number)) = text.and_then(RequestId::split_sequenced) else {
+            return call.request_id(text);
+        };
+
+        // Another node may already know the new version, and have stored an attempt under the slot.
+        if !self.has_capability(Capability::SequencedIds)? {
+            let message = "a sequenced request id needs cluster version 8, which this node has not reached; the write was not applied; try another node, or use another form of id";
+            return Err(Error::new(Reason::NotServing, message));
+        }
+        Ok(call.request_id(Some(slot))?.map(|slot| slot.numbered(number)))
     }
 
     /// Removes one key.
@@ -164,7 +179,7 @@ impl Api {
         self.check_serving()?;
         let DeleteRequest { key, if_version, request_id, comment: _ } = request;
         let key = validate::key(key, self.limits())?;
-        Ok((key, if_version.map(Version), call.request_id(request_id.as_deref())?))
+        Ok((key, if_version.map(Version), self.single_key_id(request_id.as_deref(), call)?))
     }
 
     /// Stores many JSON values.

@@ -1,5 +1,5 @@
-//! A session's plain puts and deletes. They behave like the unary calls, but need no future, because
-//! the session waits for all their tickets together.
+//! A stream's plain puts and deletes. They behave like the unary calls, but need no future, because
+//! the executor waits for all their tickets together.
 
 use kvstore_core::access::{Permission, allow};
 use kvstore_core::command::Outcome;
@@ -35,7 +35,7 @@ impl Api {
         &self,
         request: PutRequest,
         call: &Call,
-        turn: Turn,
+        turn: Option<Turn>,
     ) -> Result<(Ticket, QueuedWrite)> {
         debug_assert!(is_plain(&request), "other puts need their own future");
         debug_assert!(request.comment.is_none(), "a comment may have to wait for the policies");
@@ -45,7 +45,7 @@ impl Api {
             let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
             let request_id = put.request_id.clone();
             let attribution = self.attribution(&call.caller)?;
-            let ticket = router.propose_put(put, attribution, call.deadline, Some(turn))?;
+            let ticket = router.propose_put(put, attribution, call.deadline, turn)?;
             Ok((ticket, request_id))
         });
         let (ticket, request_id) =
@@ -58,7 +58,7 @@ impl Api {
         &self,
         request: DeleteRequest,
         call: &Call,
-        turn: Turn,
+        turn: Option<Turn>,
     ) -> Result<(Ticket, QueuedWrite)> {
         debug_assert!(request.comment.is_none(), "a comment may have to wait for the policies");
         let started = RunningCall::now(Rpc::Delete, call.subject(&request.key));
@@ -68,7 +68,7 @@ impl Api {
                 let router = self.router(allow(&call.caller, Permission::Write(&key))?);
                 let attribution = self.attribution(&call.caller)?;
                 let id = request_id.clone();
-                let ticket = router.propose_delete(key, if_version, id, attribution, Some(turn))?;
+                let ticket = router.propose_delete(key, if_version, id, attribution, turn)?;
                 Ok((ticket, request_id))
             });
         let (ticket, request_id) =

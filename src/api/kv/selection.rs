@@ -60,7 +60,7 @@ impl Api {
 
     /// True if all nodes have `capability`. Fails while the cluster version is unknown, because a
     /// guess could change the result of a request.
-    pub(super) fn has_capability(&self, capability: Capability) -> Result<bool> {
+    pub(crate) fn has_capability(&self, capability: Capability) -> Result<bool> {
         Ok(self.0.cluster.version()? >= capability.since())
     }
 }

@@ -41,10 +41,20 @@ use crate::rest::paths;
 use crate::{rest, status};
 
 /// The gRPC path of `Session`.
-pub const SESSION: &str = "/kvstore.v1.KvService/Session";
+pub(crate) const SESSION: &str = "/kvstore.v1.KvService/Session";
 
 /// The gRPC path of `Pipeline`.
 pub(crate) const PIPELINE: &str = "/kvstore.v1.PipelineService/Pipeline";
+
+/// The gRPC path of `Multiplex`.
+pub(crate) const MULTIPLEX: &str = "/kvstore.v1.PipelineService/Multiplex";
+
+/// The request header that makes a `Multiplex` stream ordered, like a session.
+pub(crate) const ORDERED_HEADER: &str = "kvstore-ordered";
+
+/// Memory that an independent `Multiplex` stream uses for its codec's buffers. Its window is charged
+/// only while it can fill up (`grpc::outbox`).
+const MULTIPLEX_BYTES: usize = 96 << 10;
 
 /// Memory that a stream of requests, such as a session, may use for buffers: its HTTP/2 receive
 /// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
@@ -135,6 +145,9 @@ impl InFlight {
         let fixed = CALL_BYTES + head_bytes(request).saturating_sub(COVERED_BYTES);
         let (fixed, share) = match request.uri().path() {
             _ if class == BudgetClass::EtcdStream => (fixed + ETCD_STREAM_BYTES, Share::Half),
+            MULTIPLEX if !request.headers().contains_key(ORDERED_HEADER) => {
+                (fixed + MULTIPLEX_BYTES, Share::Half)
+            }
             path if streams_requests(path) => (fixed + STREAM_BYTES, Share::Half),
             _ => (fixed, Share::ThreeQuarters),
         };
@@ -202,7 +215,7 @@ impl BudgetClass {
         if is_service_path(path) || path.starts_with("/api/") {
             let class = Rpc::from_path(path).map(Rpc::class);
             return Some(match path {
-                SESSION | PIPELINE | paths::WATCH | paths::POLL => Self::Uncounted,
+                SESSION | PIPELINE | MULTIPLEX | paths::WATCH | paths::POLL => Self::Uncounted,
                 _ if class == Some(OperationClass::Waiting) => Self::Uncounted,
                 _ if paths::is_for_admins(path) => Self::Administration,
                 _ => Self::Counted,
@@ -236,7 +249,7 @@ impl BudgetClass {
 
 /// True for client-streaming calls, whose request stream may stay idle indefinitely.
 pub(crate) fn streams_requests(path: &str) -> bool {
-    path == SESSION
+    matches!(path, SESSION | MULTIPLEX)
         || path == "/kvstore.admin.v1.AdminService/EchoStream"
         || path.starts_with("/grpc.reflection.")
         || etcd::streams_requests(path)
@@ -313,14 +326,14 @@ where
         };
 
         request.extensions_mut().insert(admitted.memory.clone());
-        if request.uri().path() == PIPELINE
+        if matches!(request.uri().path(), PIPELINE | MULTIPLEX)
             && let Some(calls) = self.in_flight.call_admission(&admitted)
         {
             request.extensions_mut().insert(calls);
         }
 
-        let request = if request.uri().path() == SESSION {
-            // A session handles shutdown itself.
+        let request = if matches!(request.uri().path(), SESSION | MULTIPLEX) {
+            // The executor handles shutdown itself.
             match request.extensions_mut().remove::<ConnectionDraining>() {
                 Some(leaving) => request.map(|inner| Body::new(Operations::new(inner, leaving))),
                 None => request.map(Body::new),

@@ -49,7 +49,7 @@ use crate::ClientCertificate;
 use crate::admin::authorize::permission_of;
 use crate::etcd::{self, paths::is_etcd_path};
 use crate::middleware::admin_call::{AdminCall, AdminFuture};
-use crate::middleware::admission::{PIPELINE, SESSION, refused};
+use crate::middleware::admission::{MULTIPLEX, PIPELINE, SESSION, refused};
 use crate::middleware::audit::{
     Audit, AuditedCall, admin_method, admin_operation, denial_of, refused_key,
 };
@@ -206,7 +206,11 @@ fn admit(
     }
 
     // The calls of a pipeline are limited one by one.
-    if path == PIPELINE { Ok(None) } else { caller.enter(|| SystemClock.steady()) }
+    if matches!(path, PIPELINE | MULTIPLEX) {
+        Ok(None)
+    } else {
+        caller.enter(|| SystemClock.steady())
+    }
 }
 
 /// Explains a missing credential if the client has a valid certificate that no user is bound to. The
@@ -332,7 +336,7 @@ where
             }
         };
         let is_guarded = connection.is_guarded;
-        if matches!(request.uri().path(), SESSION | PIPELINE) {
+        if matches!(request.uri().path(), SESSION | PIPELINE | MULTIPLEX) {
             request.extensions_mut().insert(asked.clone());
         }
         if is_etcd_path(request.uri().path()) {

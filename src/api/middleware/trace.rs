@@ -26,7 +26,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use crate::is_etcd_path;
-use crate::middleware::admission::PIPELINE;
+use crate::middleware::admission::{MULTIPLEX, PIPELINE};
 use crate::middleware::audit;
 
 /// The W3C header with the client's trace id and parent span.
@@ -76,7 +76,7 @@ where
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let (headers, path) = (request.headers(), request.uri().path());
         let origin = TraceOrigin::of(headers);
-        let is_pipeline = path == PIPELINE;
+        let is_pipeline = matches!(path, PIPELINE | MULTIPLEX);
         let (call, running) =
             if is_of_api(path) && !is_pipeline && self.tracer.samples(origin.parent.as_ref()) {
                 origin.begin(&self.tracer, origin.state(headers), span_name(&request))
@@ -136,13 +136,23 @@ pub(crate) struct CallTracer {
 }
 
 impl CallTracer {
-    /// Returns the context of one call of the gRPC method `path`, and its span if it is sampled.
-    pub(crate) fn begin(&self, path: &str) -> (Call, Option<ActiveSpan>) {
-        if self.tracer.samples(self.origin.parent.as_ref()) {
-            self.origin.begin(&self.tracer, self.state.clone(), path[1..].to_owned())
-        } else {
-            (Call::new(self.origin.id, None), None)
+    /// Returns the context of one call of the gRPC method `path`, and its span if it is sampled. The
+    /// call's own `parent` and `state` replace the request's headers.
+    pub(crate) fn begin(
+        &self,
+        path: &str,
+        parent: &str,
+        state: &str,
+    ) -> (Call, Option<ActiveSpan>) {
+        let own = Parent::parse(parent.as_bytes());
+        let origin = own.map_or(self.origin, |it| TraceOrigin { id: Some(it.trace), parent: own });
+        if !self.tracer.samples(origin.parent.as_ref()) {
+            return (Call::new(origin.id, None), None);
         }
+
+        let read = |_| read_state(std::iter::once(state.as_bytes()));
+        let state = own.map_or_else(|| self.state.clone(), read);
+        origin.begin(&self.tracer, state, path[1..].to_owned())
     }
 }
 

@@ -23,6 +23,14 @@ const UNRESERVED_BYTES_MAX: usize = 4 << 10;
 /// The document under a key, or `Pending` if a cross-shard transaction may have changed it.
 type KeyRead = Poll<Option<ReadDocument>>;
 
+/// The result of a read with a size limit.
+pub enum SizedRead {
+    /// The document, if the key exists. A local replica returns it whatever its size.
+    Found(Option<ReadDocument>),
+    /// Another node has not sent the value, which has about `bytes` bytes.
+    TooLarge { bytes: usize },
+}
+
 /// Reads `key` from the local replica, unless it is locked. Stale reads ignore locks.
 #[inline]
 fn read_unlocked(
@@ -63,6 +71,7 @@ impl Router {
         &self,
         slices: ShardMap,
         key: &[u8],
+        bytes_max: usize,
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Option<ReadDocument>> {
@@ -95,7 +104,8 @@ impl Router {
             ));
         };
         let positions = vec![(shard.id(), vec![0])];
-        let wanted = KeyBatch { keys: vec![key], positions, bytes_max: usize::MAX };
+        let bytes_max = bytes_max.saturating_add(key.as_bytes().len());
+        let wanted = KeyBatch { keys: vec![key], positions, bytes_max };
         let request = Read::documents(wanted);
         let shards = (slices, BTreeSet::from([shard.id()]));
 
@@ -119,10 +129,44 @@ impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Option<ReadDocument>> {
+        self.read_key_within(key, usize::MAX, freshness, deadline).await
+    }
+
+    /// As [`Self::read_key`], but fetches no value above `bytes_max` from another node, so that the
+    /// caller can reserve memory first.
+    pub async fn read_key_up_to(
+        &self,
+        key: &[u8],
+        bytes_max: usize,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<SizedRead> {
+        match self.read_key_within(key, bytes_max, freshness, deadline).await {
+            Ok(document) => Ok(SizedRead::Found(document)),
+            Err(error) if error.reason() == Reason::LimitExceeded => {
+                let size = error.metadata().iter().find(|(name, _)| *name == "got");
+                let size = size.and_then(|(_, size)| size.parse::<usize>().ok());
+                let bytes = size.map(|size| size.saturating_sub(key.len()));
+                bytes
+                    .filter(|it| *it > bytes_max)
+                    .map(|bytes| SizedRead::TooLarge { bytes })
+                    .ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn read_key_within(
+        &self,
+        key: &[u8],
+        bytes_max: usize,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Option<ReadDocument>> {
         self.sample_read([key]);
         loop {
             let slices = self.slices();
-            let found = self.get_by(slices, key, freshness, deadline).await;
+            let found = self.get_by(slices, key, bytes_max, freshness, deadline).await;
             if !self.raced_with_switch(slices, &found) {
                 return found;
             }

@@ -77,6 +77,7 @@ pub use self::catalogs::Catalogs;
 pub use self::components::Router;
 pub(crate) use self::etcd::EtcdResult;
 pub use self::etcd::{Etcd, EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
+pub use self::get::SizedRead;
 pub use self::index_statistics::IndexStatistics;
 pub use self::indexes::{IndexProgress, Indexes};
 pub use self::key_history::KeyHistory;
@@ -234,7 +235,8 @@ impl Router {
                 let message = "the node has just resumed after a suspension of several minutes; the request was not applied; try another node";
                 Err(Error::new(Reason::NotServing, message))
             }
-            Some(id) if !self.request_ids.claim(id, write()) => {
+            // A library generates sequenced ids, and does not reuse them by mistake.
+            Some(id) if id.number().is_none() && !self.request_ids.claim(id, write()) => {
                 Err(rejection_error(Outcome::RequestIdReused, Some(id)))
             }
             _ => Ok(()),
@@ -347,6 +349,12 @@ pub fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
             Error::new(Reason::VersionMismatch, message)
                 .with("expected", expected)
                 .with("actual", actual)
+        }
+        Outcome::RequestIdReused if let Some(number) = id.and_then(RequestId::number) => {
+            let message = format!(
+                "the slot of the request id has a later write than number {number}, or a different one; use the slot's next number for each write"
+            );
+            Error::new(Reason::InvalidRequestId, message)
         }
         Outcome::RequestIdReused => {
             let id = id.map_or_default(RequestId::as_str);

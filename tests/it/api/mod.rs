@@ -8,6 +8,7 @@ mod expiry;
 mod history_policies;
 mod indexes;
 mod interfaces;
+mod multiplex;
 mod pipeline;
 mod query_input;
 mod query_options;

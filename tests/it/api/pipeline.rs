@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::support::node::{TestNode, get, put, reason, text};
 
-fn call(method: &str, request: &impl Message) -> PipelinedCall {
+pub(super) fn call(method: &str, request: &impl Message) -> PipelinedCall {
     let mut call = PipelinedCall::default();
     method.clone_into(&mut call.method);
     call.request = request.encode_to_vec().into();
@@ -38,16 +38,16 @@ async fn run(node: &TestNode, calls: Vec<PipelinedCall>) -> Result<Vec<Outcome>,
     Ok(outcomes.into_values().collect())
 }
 
-fn response<M: Message + Default>(outcome: &Outcome) -> M {
+pub(super) fn response<M: Message + Default>(outcome: &Outcome) -> M {
     let Outcome::Response(encoded) = outcome else { panic!("{outcome:?}") };
     M::decode(&encoded[..]).expect("the method's response")
 }
 
-fn code(outcome: &Outcome) -> Code {
+pub(super) fn code(outcome: &Outcome) -> Code {
     if let Outcome::Status(status) = outcome { status.code.into() } else { Code::Ok }
 }
 
-async fn metric(node: &TestNode, series: &str) -> f64 {
+pub(super) async fn metric(node: &TestNode, series: &str) -> f64 {
     let page = reqwest::get(node.url("/actuator/prometheus")).await.expect("a response");
     let page = page.text().await.expect("text");
     let line = page.lines().find_map(|line| line.strip_prefix(series));
@@ -116,29 +116,17 @@ async fn large_values_and_other_methods_are_declined_without_a_trace_in_the_metr
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_past_a_limit_starts_no_call() {
-    let node = TestNode::start().await;
+    let node = TestNode::with(&["kvstore.limits.request-size=9MB"]).await;
     let write = |bytes| call("Put", &put("key", format!("\"{}\"", "x".repeat(bytes))));
 
-    for (calls, expected) in [
-        (vec![], "INVALID_REQUEST"),
-        (vec![write(1); 257], "LIMIT_EXCEEDED"),
-        (vec![write(64 << 10); 2], "LIMIT_EXCEEDED"),
-    ] {
+    for (calls, expected) in [(vec![], "INVALID_REQUEST"), (vec![write(1); 257], "LIMIT_EXCEEDED")]
+    {
         assert_eq!(reason(&run(&node, calls).await.expect_err("too much")), expected);
     }
+    let oversized = run(&node, vec![write(5 << 20); 2]).await.expect_err("too large");
+    assert!(oversized.message().contains(&(9 << 20).to_string()), "{oversized}");
+    assert!(oversized.message().contains("kvstore.limits.request-size"), "{oversized}");
+
     let missing = node.client().await.get(get("key")).await.expect_err("nothing was stored");
     assert_eq!(missing.code(), Code::NotFound);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_call_counts_as_a_request_in_flight() {
-    let node = TestNode::with(&["kvstore.limits.in-flight-requests=16"]).await;
-    let calls = |count| (0..count).map(|it| call("Put", &put(format!("k{it}"), "1"))).collect();
-
-    // One client may use seven eighths of the limit.
-    let codes: Vec<_> = run(&node, calls(20)).await.expect("results").iter().map(code).collect();
-    assert_eq!(codes, [&[Code::Ok; 14][..], &[Code::ResourceExhausted; 6]].concat());
-
-    let outcomes = run(&node, calls(14)).await.expect("results");
-    assert!(outcomes.iter().all(|it| code(it) == Code::Ok), "the slots were released");
 }

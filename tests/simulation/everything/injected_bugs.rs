@@ -142,6 +142,13 @@ fn request_ids_lost_in_a_restore_are_found() {
 
 #[test]
 #[ignore = "long"]
+fn retry_with_an_earlier_sequence_number_is_found() {
+    let run = |seed| run_with(seed, Full, workloads::of_sequences);
+    assert_found_by(Bug::AppliedLateDuplicate, run, 0, &["was applied again"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn lease_that_ends_despite_renewals_is_found() {
     assert_found_by(Bug::IgnoredRenewal, run_leases, 6, &["ended early"]);
 }

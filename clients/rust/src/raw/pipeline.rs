@@ -194,7 +194,12 @@ async fn send(shared: &Shared, channel: &Channel, metadata: &MetadataMap, calls:
     let mut replies = Vec::with_capacity(calls.len());
     for QueuedCall { method, request, deadline, reply } in calls {
         let timeout_ms = u32::try_from((deadline - now).as_millis()).unwrap_or(u32::MAX).max(1);
-        message.calls.push(PipelinedCall { method: method.to_owned(), request, timeout_ms });
+        message.calls.push(PipelinedCall {
+            method: method.to_owned(),
+            request,
+            timeout_ms,
+            ..Default::default()
+        });
         replies.push(Some(reply));
     }
 

@@ -67,6 +67,7 @@ pub(super) const METHODS: [(&str, &str); 126] = [
     ("/kvstore.v1.PastStateService/ReadAt", "RA"),
     ("/kvstore.v1.PastStateService/CountVersions", "RA"),
     ("/kvstore.v1.PipelineService/Pipeline", KNOWN),
+    ("/kvstore.v1.PipelineService/Multiplex", KNOWN),
     ("/kvstore.admin.v1.AdminService/Status", "OA"),
     ("/kvstore.admin.v1.AdminService/Observe", "OA"),
     ("/kvstore.admin.v1.AdminService/GetMetricsHistory", "OA"),

@@ -44,7 +44,8 @@ pub(super) mod requests;
 mod restore_points;
 mod retries;
 mod revocations;
-pub(super) mod sessions;
+pub(super) mod sequences;
+mod sessions;
 mod shrinking;
 mod snapshots;
 mod ttl_updates;
@@ -124,6 +125,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         workloads.push(Box::new(ledger::Ledger::new(3_000)));
         workloads.push(Box::new(field_adds::FieldAdds));
         workloads.push(Box::new(lock_queue::LockQueue));
+        workloads.push(Box::new(sequences::Sequences));
     }
     workloads
 }
@@ -208,6 +210,11 @@ pub(super) fn of_atomicity() -> Vec<Box<dyn Workload>> {
 /// Like [`of_leases`], for whole transactions in scans and watches.
 pub(super) fn of_ledger() -> Vec<Box<dyn Workload>> {
     vec![Box::new(ledger::Ledger::new(300))]
+}
+
+/// Like [`of_leases`], for sequenced request ids.
+pub(super) fn of_sequences() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(sequences::Sequences)]
 }
 
 /// Like [`of_leases`], for expiry.

@@ -1,17 +1,19 @@
-//! Each call of a pipeline has its own outcome, and takes effect at most once.
+//! Each call of a `Pipeline` or a `Multiplex` stream has its own outcome, and takes effect at most once.
 //!
 //! A step sends the same puts twice with the same request ids, while another node locks their
 //! keys. Each key is created by a conditional put, so a second application would show as a mismatch.
 
-use futures::StreamExt as _;
 use futures::future::join;
+use futures::{StreamExt as _, stream};
+use kvstore_net::proto::codec::PublicCodec;
 use kvstore_net::proto::v1::pipeline_service_server::PipelineService;
 use kvstore_net::proto::v1::pipelined_result::Outcome;
 use kvstore_net::proto::v1::{
     Consistency, GetRequest, GetResponse, PipelineRequest, PipelinedCall, PutRequest, PutResponse,
 };
 use prost::Message as _;
-use tonic::{Code, Request};
+use tonic::codec::{Codec as _, EncodeBody};
+use tonic::{Code, Request, Streaming};
 
 use super::super::client::Client;
 use super::requests::{keys, put};
@@ -33,10 +35,18 @@ async fn run(client: &Client<'_>, method: &str, requests: &[Vec<u8>]) -> Vec<Opt
     }
 
     let mut outcomes = vec![None; requests.len()];
+    let is_streamed = client.world.one_in(2);
     let streamed = client.call(async |at, call| {
-        let mut request = Request::new(request);
-        request.extensions_mut().insert(call.memory);
-        let Ok(response) = at.api.pipeline(request).await else { return Ok(()) };
+        let response = if is_streamed {
+            let mut request = Request::new(one_call_per_message(request));
+            request.extensions_mut().insert(call.memory);
+            at.api.multiplex(request).await
+        } else {
+            let mut request = Request::new(request);
+            request.extensions_mut().insert(call.memory);
+            at.api.pipeline(request).await
+        };
+        let Ok(response) = response else { return Ok(()) };
 
         let mut messages = response.into_inner();
         while let Some(Ok(message)) = messages.next().await {
@@ -48,6 +58,13 @@ async fn run(client: &Client<'_>, method: &str, requests: &[Vec<u8>]) -> Vec<Opt
     });
     let _ = Box::pin(streamed).await;
     outcomes
+}
+
+fn one_call_per_message(request: PipelineRequest) -> Streaming<PipelineRequest> {
+    let messages = request.calls.into_iter().map(|call| Ok(PipelineRequest { calls: vec![call] }));
+    let mut codec = PublicCodec::<PipelineRequest, PipelineRequest>::default();
+    let body = EncodeBody::new_client(codec.encoder(), stream::iter(messages), None, None);
+    Streaming::new_request(codec.decoder(), body, None, None)
 }
 
 /// Returns the version that a put has acknowledged, if any.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join;
 use futures::{StreamExt as _, stream};
 use kvstore_api::grpc::buffers::RequestStream;
-use kvstore_api::grpc::session::Session;
+use kvstore_api::grpc::session::{Session, StreamClient};
 use kvstore_net::proto::codec::PublicCodec;
 use kvstore_net::proto::v1::session_request::Operation;
 use kvstore_net::proto::v1::session_response::Result as Response;
@@ -110,7 +110,8 @@ pub(in super::super) async fn pipeline(
 
     let mut responses = BTreeMap::new();
     let streamed = client.call(async |at, call| {
-        let mut session = Session::new(at.api.clone(), call.caller, call.memory, None, requests);
+        let client = StreamClient { caller: call.caller, memory: call.memory, audited: None };
+        let mut session = Session::new(at.api.clone(), client, requests);
         while let Some(Ok(SessionResponse { id, result })) = session.next().await {
             responses.insert(id, result.expect("every response has a result"));
         }
