@@ -1,5 +1,6 @@
 """Builds the programs of the client benchmark."""
 
+import functools
 import subprocess
 import sys
 from collections.abc import Callable
@@ -39,9 +40,14 @@ def node() -> Callable[[str], list[str]]:
     return lambda _: ["node", str(HERE / "node/load.mjs")]
 
 
-def python(variant: str = "asyncio") -> Callable[[str], list[str]]:
+@functools.cache
+def install_python_libraries() -> None:
     build(HERE, sys.executable, "-m", "venv", TARGET / "venv")
     build(HERE, TARGET / "venv/bin/pip", "install", "--quiet", "redis[hiredis]~=8.2", "pydantic~=2.14", ROOT / "clients/python")
+
+
+def python(variant: str = "asyncio") -> Callable[[str], list[str]]:
+    install_python_libraries()
     return lambda _: [str(TARGET / "venv/bin/python"), str(HERE / "python/load.py"), variant]
 
 
@@ -83,7 +89,7 @@ def typed_node() -> list[str]:
 
 
 def typed_python() -> list[str]:
-    python()
+    install_python_libraries()
     return [str(TARGET / "venv/bin/python"), str(HERE / "python/typed.py")]
 
 

@@ -1,12 +1,16 @@
-// Command load is the closed-loop load generator of ../run. Its arguments are a library and the addresses.
+// Command load is the closed-loop load generator of the benchmark; see Generator in __main__.py.
 package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"log"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,24 +30,35 @@ type store struct {
 	get func(key string) (string, error)
 }
 
+// rivalTLS trusts the CA that kvstore's client reads by itself. It returns nil for plaintext.
+func rivalTLS() *tls.Config {
+	directory := os.Getenv("KVSTORE_SECURITY_DIR")
+	if directory == "" {
+		return nil
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(must(os.ReadFile(filepath.Join(directory, "ca.crt"))))
+	return &tls.Config{RootCAs: roots}
+}
+
 func open(library string, addresses []string) store {
 	ctx := context.Background()
 	switch library {
 	case "etcd":
-		client := must(etcd.New(etcd.Config{Endpoints: addresses}))
+		client := must(etcd.New(etcd.Config{Endpoints: addresses, TLS: rivalTLS()}))
 		return store{
 			func(key, value string) error { _, err := client.Put(ctx, key, value); return err },
 			func(key string) (string, error) { return string(must(client.Get(ctx, key)).Kvs[0].Value), nil },
 		}
 	case "go-redis":
 		// The default pool has ten connections per core, for which the callers would queue.
-		client := redis.NewClient(&redis.Options{Addr: addresses[0], PoolSize: 64})
+		client := redis.NewClient(&redis.Options{Addr: addresses[0], PoolSize: 64, TLSConfig: rivalTLS()})
 		return store{
 			func(key, value string) error { return client.Set(ctx, key, value, 0).Err() },
 			func(key string) (string, error) { return client.Get(ctx, key).Result() },
 		}
 	case "rueidis":
-		client := must(rueidis.NewClient(rueidis.ClientOption{InitAddress: addresses}))
+		client := must(rueidis.NewClient(rueidis.ClientOption{InitAddress: addresses, TLSConfig: rivalTLS()}))
 		return store{
 			func(key, value string) error {
 				return client.Do(ctx, client.B().Set().Key(key).Value(value).Build()).Error()
@@ -61,9 +76,10 @@ func open(library string, addresses []string) store {
 
 func main() {
 	store := open(os.Args[1], os.Args[2:])
-	var keys, values [keyCount]string
+	values := strings.Fields(string(must(os.ReadFile(os.Getenv("VALUES_FILE")))))
+	var keys [keyCount]string
 	for i := range keyCount {
-		keys[i], values[i] = fmt.Sprintf("key/%012d", i), fmt.Sprintf(`{"id":"%091d"}`, i)
+		keys[i] = fmt.Sprintf("key/%012d", i)
 	}
 
 	var next atomic.Int64

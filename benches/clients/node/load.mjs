@@ -1,10 +1,11 @@
-// The closed-loop load generator of ../run. Its arguments are a library and the addresses.
+// The closed-loop load generator of the benchmark; see Generator in __main__.py.
 
+import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 
 const KEY_COUNT = 10_000;
 const keys = Array.from({ length: KEY_COUNT }, (_, index) => `key/${String(index).padStart(12, "0")}`);
-const values = keys.map((_, index) => `{"id":"${String(index).padStart(91, "0")}"}`);
+const values = readFileSync(process.env.VALUES_FILE, "utf8").split("\n");
 
 /**
  * @param {string} library
@@ -13,7 +14,9 @@ const values = keys.map((_, index) => `{"id":"${String(index).padStart(91, "0")}
  */
 async function open(library, addresses) {
   if (library === "ioredis") {
-    const client = new (await import("ioredis")).Redis(`redis://${addresses[0]}`, { enableAutoPipelining: true });
+    const security = process.env.KVSTORE_SECURITY_DIR;
+    const tls = security ? { ca: readFileSync(`${security}/ca.crt`) } : undefined;
+    const client = new (await import("ioredis")).Redis(`redis://${addresses[0]}`, { enableAutoPipelining: true, tls });
     return { put: (key, value) => client.set(key, value), get: (key) => client.get(key) };
   }
   if (library === "etcd3") {

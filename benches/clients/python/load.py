@@ -1,11 +1,13 @@
-"""The closed-loop load generator of ../run. Its arguments are `asyncio` or `threads`, a library and the addresses."""
+"""The closed-loop load generator of the benchmark; see Generator in __main__.py. Its first argument is `asyncio` or `threads`."""
 
 import asyncio
+import os
 import random
 import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import redis
@@ -14,7 +16,7 @@ from kvstore import AsyncClient, Client
 
 KEY_COUNT = 10_000
 KEYS = [f"key/{index:012}" for index in range(KEY_COUNT)]
-VALUES = [f'{{"id":"{index:091}"}}' for index in range(KEY_COUNT)]
+VALUES = Path(os.environ["VALUES_FILE"]).read_text().split()
 VARIANT, LIBRARY, *ADDRESSES = sys.argv[1:]
 IS_ASYNC = VARIANT == "asyncio"
 
@@ -25,7 +27,10 @@ def connect() -> tuple[Callable[..., Any], Callable[..., Any]]:
     if LIBRARY == "redis-py":
         # Each caller needs a connection, and by default calls fail beyond 100 connections.
         options: dict[str, Any] = {"decode_responses": True, "max_connections": sys.maxsize}
-        client = (redis.asyncio if IS_ASYNC else redis).Redis.from_url(f"redis://{ADDRESSES[0]}", **options)
+        url = f"redis://{ADDRESSES[0]}"
+        if security := os.environ.get("KVSTORE_SECURITY_DIR"):
+            url, options["ssl_ca_certs"] = f"rediss://{ADDRESSES[0]}", f"{security}/ca.crt"
+        client = (redis.asyncio if IS_ASYNC else redis).Redis.from_url(url, **options)
         return client.set, client.get
 
     client = (AsyncClient if IS_ASYNC else Client)(ADDRESSES, pipeline=LIBRARY != "kvstore-unary")

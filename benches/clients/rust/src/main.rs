@@ -1,4 +1,4 @@
-//! The closed-loop load generator of `../run`. Its arguments are a library and the addresses.
+//! The closed-loop load generator of the benchmark; see `Generator` in `__main__.py`.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -11,7 +11,9 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 const KEY_COUNT: usize = 10_000;
 
 static PAIRS: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
-    (0..KEY_COUNT).map(|it| (format!("key/{it:012}"), format!(r#"{{"id":"{it:091}"}}"#))).collect()
+    let path = std::env::var("VALUES_FILE").expect("VALUES_FILE is set");
+    let values = std::fs::read_to_string(path).expect("VALUES_FILE is readable");
+    values.lines().enumerate().map(|(it, value)| (format!("key/{it:012}"), value.into())).collect()
 });
 
 #[derive(Clone)]

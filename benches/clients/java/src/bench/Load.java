@@ -4,8 +4,11 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -13,7 +16,7 @@ import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicInteger;
 
-/** The closed-loop load generator of ../run. Its arguments are a library and the addresses. */
+/** The closed-loop load generator of the benchmark; see Generator in __main__.py. */
 abstract class Load {
   private static final int KEYS = 10_000;
 
@@ -47,9 +50,10 @@ abstract class Load {
   }
 
   private void fill() throws Exception {
+    List<String> lines = Files.readAllLines(Path.of(System.getenv("VALUES_FILE")));
     for (int i = 0; i < KEYS; i++) {
       keys[i] = "key/%012d".formatted(i);
-      values[i] = "{\"id\":\"%091d\"}".formatted(i);
+      values[i] = lines.get(i);
     }
     // Load the client's classes and connect before the callers compete for the cores.
     put(keys[0], values[0]);
