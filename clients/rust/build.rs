@@ -9,6 +9,8 @@ mod erasure;
 #[cfg(feature = "server")]
 #[path = "build/json.rs"]
 mod json;
+#[path = "build/methods.rs"]
+mod methods;
 
 const FILES: [&str; 2] = ["kvstore/v1/kv.proto", "kvstore/admin/v1/admin.proto"];
 
@@ -34,6 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     #[cfg(feature = "server")]
     let builder = json::derive_for_range(builder);
     builder.compile_fds(files.clone())?;
+    std::fs::write(out_dir.join("methods.rs"), methods::generate(&files)?)?;
 
     for name in PACKAGES {
         let file = out_dir.join(format!("{name}.rs"));

@@ -33,7 +33,8 @@
 //! | Follow changes | [`Client::watch`], [`Client::cache`] |
 //! | See and undo past changes | [`Client::enable_history`], [`Client::history`], [`Client::rollback`], [`Client::plan_rollback`] |
 //! | Coordinate processes | [`Client::lease`], [`Client::lock`], [`Client::election`] |
-//! | Pipeline operations | [`Client::session`] |
+//! | Keep operations in order without waiting | [`Client::session`] |
+//! | Trace and measure calls | [`ClientBuilder::call_hook`] |
 //! | Handle errors | [`Error`], [`ErrorKind`] |
 //! | Test an application | [`TestServer`] |
 //! | Administer the cluster | [`raw::Client`] |

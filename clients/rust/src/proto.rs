@@ -5,10 +5,12 @@
 
 #[doc(hidden)]
 pub mod codec;
+mod method;
 mod operation;
 mod unary;
 
 pub use self::generated::{admin, v1};
+pub(crate) use self::method::Method;
 
 #[allow(
     missing_docs,

@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::request::{Call, TIMEOUT_MAX};
-use super::{Error, Result};
+use super::{CallTrace, Error, Result};
 use crate::proto::v1 as pb;
 use crate::raw;
 
@@ -39,7 +40,8 @@ impl Client {
         Self { raw: self.raw.with_timeout(timeout.min(TIMEOUT_MAX)) }
     }
 
-    /// Returns a clone that adds a header, such as `traceparent`, to its calls.
+    /// Returns a clone that adds a header, such as `traceparent`, to its calls. With a header other
+    /// than `traceparent` and `tracestate`, each call is an RPC of its own, which costs more.
     pub fn with_header(&self, name: &str, value: &str) -> Result<Self> {
         Ok(Self { raw: self.raw.with_header(name, value)? })
     }
@@ -123,9 +125,31 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets whether concurrent small calls share messages. The default is true.
+    /// Sets whether small calls share one stream to each node. The default is true.
     pub fn pipelining(mut self, enabled: bool) -> Self {
         self.config.pipelining = enabled;
+        self
+    }
+
+    /// Sets a function that runs at the start of each call, for spans and metrics. It receives the
+    /// method's name, such as `Put`, and runs in the task that awaits the call.
+    ///
+    /// A call includes its retries. Each page of a range is a call, and so is each operation of a
+    /// session, which ends when its result is awaited. For a watch, the call ends once it is open.
+    ///
+    /// ```
+    /// # use std::time::Instant;
+    /// # use kvstore_client::{CallTrace, Client};
+    /// let builder = Client::builder().call_hook(|method| {
+    ///     let started = Instant::now();
+    ///     CallTrace::new().on_end(move |error| println!("{method}: {:?}, {error:?}", started.elapsed()))
+    /// });
+    /// ```
+    pub fn call_hook(
+        mut self,
+        hook: impl Fn(&'static str) -> CallTrace + Send + Sync + 'static,
+    ) -> Self {
+        self.config.hook = Some(Arc::new(move |method| hook(method).0));
         self
     }
 

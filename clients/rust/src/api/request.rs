@@ -137,7 +137,7 @@ macro_rules! options {
         }
     };
     (@ request_id) => {
-        /// Replaces the random idempotency key, so that the application can safely repeat the write
+        /// Replaces the generated idempotency key, so that the application can safely repeat the write
         /// after [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown).
         pub fn request_id(mut self, id: impl Into<String>) -> Self {
             self.message.request_id = Some(id.into());

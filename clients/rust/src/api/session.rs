@@ -1,21 +1,22 @@
-//! Sessions, which pipeline the ordinary request builders over one stream.
+//! Sessions, which send the ordinary request builders in order over one stream.
 
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
+use prost::Message;
 
 use self::sealed::Sealed;
 use super::builders::{BatchGet, BatchPut, Delete, Get, Patch, Put, Touch};
 use super::request::awaitable;
 use super::{Client, Entry, Error, ErrorKind, Result};
-use crate::proto::v1::session_request::Operation;
-use crate::proto::v1::session_response::Result as Response;
+use crate::proto::{Method, v1 as pb};
 use crate::raw;
 
 impl Client {
-    /// Opens a session, which costs much less per operation than separate calls.
+    /// Opens a session, whose operations on a key keep their order without waiting for each other.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
@@ -71,8 +72,8 @@ impl Session {
     /// The request uses the session's connection, credential and headers, regardless of which client
     /// created the builder.
     pub async fn send<R: SessionRequest>(&self, request: R) -> Result<Pending<R::Output>> {
-        let (operation, timeout) = request.encode()?;
-        let response = self.0.send(operation, timeout).await?;
+        let (method, message, timeout) = request.encode()?;
+        let response = self.0.send(method, message, timeout).await?;
         Ok(Pending(Box::pin(async move { R::decode(response.await.map_err(Error::from)) })))
     }
 
@@ -104,29 +105,37 @@ impl<T> fmt::Debug for Pending<T> {
 pub trait SessionRequest: Sealed {}
 
 mod sealed {
-    use super::{Operation, Response, Result};
+    use super::{Bytes, Result};
 
     pub trait Sealed: IntoFuture + 'static {
-        fn encode(self) -> Result<(Operation, std::time::Duration)>;
-        fn decode(response: Result<Response>) -> Self::Output;
+        /// Returns the method's name, the encoded request and the timeout.
+        fn encode(self) -> Result<(&'static str, Vec<u8>, std::time::Duration)>;
+        fn decode(response: Result<Bytes>) -> Self::Output;
     }
+}
+
+fn method_of<M: Method>(_: &M) -> &'static str {
+    M::NAME
+}
+
+fn decode<A: Message + Default>(response: Bytes) -> Result<A> {
+    A::decode(response).map_err(|_| Error::unexpected("session response"))
 }
 
 /// Implements [`SessionRequest`] for a builder, given the match arms that convert its response.
 macro_rules! session_request {
-    ($builder:ident: $($response:pat $(if $guard:expr)? => $output:expr),+) => {
+    ($builder:ident -> $type:ident: $($response:pat $(if $guard:expr)? => $output:expr),+) => {
         impl SessionRequest for $builder {}
 
         impl Sealed for $builder {
-            fn encode(self) -> Result<(Operation, std::time::Duration)> {
-                let operation = Operation::$builder(self.message);
-                Ok((operation, self.call.client()?.timeout()))
+            fn encode(self) -> Result<(&'static str, Vec<u8>, std::time::Duration)> {
+                let timeout = self.call.client()?.timeout();
+                Ok((method_of(&self.message), self.message.encode_to_vec(), timeout))
             }
 
-            fn decode(response: Result<Response>) -> Self::Output {
-                match response {
+            fn decode(response: Result<Bytes>) -> Self::Output {
+                match response.and_then(decode::<pb::$type>) {
                     $($response $(if $guard)? => Ok($output),)+
-                    Ok(_) => Err(Error::unexpected("session response")),
                     Err(error) => Err(error),
                 }
             }
@@ -134,15 +143,15 @@ macro_rules! session_request {
     };
 }
 
-session_request!(Get:
-    Ok(Response::Get(get)) => Some(Entry::from_get(get)),
+session_request!(Get -> GetResponse:
+    Ok(get) => Some(Entry::from_get(get)),
     Err(error) if error.kind() == ErrorKind::KeyNotFound => None
 );
-session_request!(Put: Ok(Response::Put(put)) => put.version);
-session_request!(Delete: Ok(Response::Delete(delete)) => delete.deleted);
-session_request!(Touch: Ok(Response::Touch(touch)) => touch.version);
-session_request!(Patch: Ok(Response::Patch(patch)) => patch.version);
-session_request!(BatchPut: Ok(Response::BatchPut(batch)) => batch.count);
-session_request!(BatchGet:
-    Ok(Response::BatchGet(batch)) => batch.items.into_iter().map(Entry::new).collect()
+session_request!(Put -> PutResponse: Ok(put) => put.version);
+session_request!(Delete -> DeleteResponse: Ok(delete) => delete.deleted);
+session_request!(Touch -> TouchResponse: Ok(touch) => touch.version);
+session_request!(Patch -> PatchResponse: Ok(patch) => patch.version);
+session_request!(BatchPut -> BatchPutResponse: Ok(batch) => batch.count);
+session_request!(BatchGet -> BatchGetResponse:
+    Ok(batch) => batch.items.into_iter().map(Entry::new).collect()
 );

@@ -6,18 +6,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
-use super::attempt::{Attempt, Sender};
+use super::attempt::{Attempt, PipelinedRpc, Rpc};
 use super::bandwidth::{BYTES_PER_SECOND_MIN, SendWindow};
+use super::hook::TraceContext;
 use super::peer::{Peer, Slot};
+use super::pipeline::CALL_BYTES_MAX;
 pub(crate) use super::policy::{Backoff, CallPolicy};
 use super::route::{Routable, Route};
-use super::router::Plan;
 use super::{Channel, Client, Failure};
+use crate::proto::Method;
 
 /// The node that receives an attempt.
 #[derive(Debug, Clone)]
@@ -68,6 +71,27 @@ impl Retries {
     }
 }
 
+/// Returns the function that sends `message` as a unary RPC, and stores the result in `response`.
+fn unary_sender<'a, M, A, F>(
+    message: &'a M,
+    method: &'a (impl Fn(Channel, Request<M>) -> F + Sync),
+    response: &'a Mutex<Option<A>>,
+) -> impl Fn(Channel, Request<()>) -> BoxFuture<'a, Result<MetadataMap, Status>> + Sync
+where
+    M: Message + Clone,
+    A: Send,
+    F: Future<Output = Result<Response<A>, Status>> + Send + 'a,
+{
+    move |channel, request| {
+        let sent = method(channel, request.map(|()| message.clone()));
+        Box::pin(async move {
+            let (metadata, message, _) = sent.await?.into_parts();
+            *response.lock() = Some(message);
+            Ok(metadata)
+        })
+    }
+}
+
 impl Client {
     /// Sends `message` to the current endpoint, retrying until the call succeeds, cannot be
     /// retried, or times out.
@@ -78,7 +102,7 @@ impl Client {
         method: C,
     ) -> Result<A, Failure>
     where
-        M: Message + Clone,
+        M: Method + Message + Clone,
         A: Send,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<A>, Status>> + Send,
@@ -94,12 +118,38 @@ impl Client {
         method: C,
     ) -> Result<A, Failure>
     where
-        M: Routable + Message + Clone,
+        M: Routable + Method + Message + Clone,
         A: Send,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<A>, Status>> + Send,
     {
         Ok(self.send(policy, message.route(), message, method).await?.0)
+    }
+
+    /// Like [`Self::routed`], but a small request shares its node's stream if pipelining is on.
+    pub(super) async fn pipelined<M, A, C, F>(
+        &self,
+        policy: CallPolicy,
+        message: &M,
+        method: C,
+    ) -> Result<A, Failure>
+    where
+        M: Routable + Method + Message + Clone,
+        A: Message + Default,
+        C: Fn(Channel, Request<M>) -> F + Sync,
+        F: Future<Output = Result<Response<A>, Status>> + Send,
+    {
+        let response = Mutex::new(None);
+        let unary = &unary_sender(message, &method, &response);
+        let encode = &|| message.encode_to_vec();
+        let receive = &|encoded: &[u8]| A::decode(encoded).map(|it| *response.lock() = Some(it));
+
+        let bytes = message.encoded_len();
+        let pipelined =
+            (self.pipelines && bytes <= CALL_BYTES_MAX).then_some(PipelinedRpc { encode, receive });
+        let rpc = Rpc { method: M::NAME, unary, pipelined };
+        self.start_call(policy, message.route(), &rpc, || bytes).await?;
+        Ok(response.lock().take().expect("a successful attempt stores its response"))
     }
 
     /// Makes a call, and also returns the node and the connection that served it.
@@ -111,31 +161,34 @@ impl Client {
         method: C,
     ) -> Result<(A, Target, Slot), Failure>
     where
-        M: Message + Clone,
+        M: Method + Message + Clone,
         A: Send,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        let response = parking_lot::Mutex::new(None);
-        let send = |channel, request: Request<()>| -> BoxFuture<'_, Result<MetadataMap, Status>> {
-            let sent = method(channel, request.map(|()| message.clone()));
-            Box::pin(async {
-                let (metadata, message, _) = sent.await?.into_parts();
-                *response.lock() = Some(message);
-                Ok(metadata)
-            })
-        };
-
-        let call = match &self.window {
-            Some(window) => {
-                let policy = CallPolicy { request_bytes: message.encoded_len(), ..policy };
-                self.start_paced(window, policy, route, &send)
-            }
-            None => self.start(policy, route, &send),
-        };
-        let (target, slot) = call.await?;
+        let response = Mutex::new(None);
+        let unary = &unary_sender(message, &method, &response);
+        let rpc = Rpc { method: M::NAME, unary, pipelined: None };
+        let (target, slot) = self.start_call(policy, route, &rpc, || message.encoded_len()).await?;
         let response = response.lock().take().expect("a successful attempt stores its response");
         Ok((response, target, slot))
+    }
+
+    /// Runs a call, within the send window if the client has one.
+    fn start_call<'a>(
+        &'a self,
+        policy: CallPolicy,
+        route: Option<Route<'a>>,
+        rpc: &'a Rpc<'_, '_>,
+        request_bytes: impl FnOnce() -> usize,
+    ) -> BoxFuture<'a, Result<(Target, Slot), Failure>> {
+        match &self.window {
+            Some(window) => {
+                let policy = CallPolicy { request_bytes: request_bytes(), ..policy };
+                self.start_paced(window, policy, route, rpc)
+            }
+            None => self.start(policy, route, rpc),
+        }
     }
 
     /// Runs a call once the send window has capacity for it.
@@ -144,7 +197,7 @@ impl Client {
         window: &'a SendWindow,
         mut policy: CallPolicy,
         route: Option<Route<'a>>,
-        send: &'a Sender<'_>,
+        rpc: &'a Rpc<'_, '_>,
     ) -> BoxFuture<'a, Result<(Target, Slot), Failure>> {
         Box::pin(async move {
             let permit = window.acquire(policy.request_bytes).await;
@@ -156,7 +209,7 @@ impl Client {
 
             // The version check is a nested call, which must not wait for this call's permit.
             let client = Self { window: None, ..self.clone() };
-            let result = client.start(policy, route, send).await;
+            let result = client.start(policy, route, rpc).await;
             permit.finish(result.as_ref().err());
             result
         })
@@ -168,36 +221,34 @@ impl Client {
         &'a self,
         policy: CallPolicy,
         route: Option<Route<'a>>,
-        send: &'a Sender<'_>,
+        rpc: &'a Rpc<'_, '_>,
     ) -> BoxFuture<'a, Result<(Target, Slot), Failure>> {
         Box::pin(async move {
-            let now = Instant::now();
-            let left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
-            let timeout = policy.timeout.into_iter().chain(left).min();
-            let deadline = timeout.and_then(|timeout| now.checked_add(timeout));
-            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                let message = "the deadline expired before the request was sent".to_owned();
-                return Err(Failure::new(
-                    Code::DeadlineExceeded,
-                    "DEADLINE_EXCEEDED",
-                    message,
-                    false,
-                ));
-            }
-            let routing = self.shared.router.as_ref().zip(route);
-            let plan = routing.map_or_default(|(router, route)| router.plan(self, route));
-            self.retry_loop(CallPolicy { timeout, ..policy }, deadline, plan, send).await
+            let trace = self.start_trace(rpc.method);
+            let result = self.retry_loop(policy, route, rpc, &trace.context).await;
+            trace.end(rpc.method, result.as_ref().err());
+            result
         })
     }
 
     async fn retry_loop(
         &self,
-        policy: CallPolicy,
-        mut deadline: Option<Instant>,
-        mut plan: Plan<'_>,
-        send: &Sender<'_>,
+        mut policy: CallPolicy,
+        route: Option<Route<'_>>,
+        rpc: &Rpc<'_, '_>,
+        trace: &TraceContext,
     ) -> Result<(Target, Slot), Failure> {
         let started = Instant::now();
+        let left = self.deadline.map(|deadline| deadline.saturating_duration_since(started));
+        policy.timeout = policy.timeout.into_iter().chain(left).min();
+        let mut deadline = policy.timeout.and_then(|timeout| started.checked_add(timeout));
+        if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            let message = "the deadline expired before the request was sent".to_owned();
+            return Err(Failure::new(Code::DeadlineExceeded, "DEADLINE_EXCEEDED", message, false));
+        }
+        let routing = self.shared.router.as_ref().zip(route);
+        let mut plan = routing.map_or_default(|(router, route)| router.plan(self, route));
+
         let mut retries = Retries {
             started,
             backoff: Backoff::default(),
@@ -216,7 +267,8 @@ impl Client {
                 peer: &target.peer,
                 policy,
                 deadline,
-                epoch: plan.epoch.as_ref(),
+                epoch: plan.epoch,
+                trace,
                 is_last_resort: !policy.fails_over() || retries.is_last_resort(self, &target),
             };
             if at_follower {
@@ -225,7 +277,7 @@ impl Client {
             }
             let received_before = self.received_bytes();
             let mut is_hedged = false;
-            let failure = match attempt.run_hedged(send, &mut is_hedged).await {
+            let failure = match attempt.run_hedged(rpc, &mut is_hedged).await {
                 Ok(slot) => return Ok((target, slot)),
                 Err(failure) => failure,
             };

@@ -6,6 +6,7 @@
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -17,10 +18,10 @@ use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
@@ -43,6 +44,13 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// may need longer than [`CONNECT_TIMEOUT`], and ends a handshake after this time by itself.
 const LAST_RESORT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The steps in which the time to connect is counted; see [`ConnectTimer`].
+const CONNECT_TICK: Duration = Duration::from_millis(250);
+
+/// How long a connection may receive nothing after a request, if that request is abandoned. It also
+/// limits the rate at which short timeouts replace connections.
+const SILENCE_MAX: Duration = Duration::from_millis(250);
+
 /// The interval and the timeout of pings. Idle connections are not pinged, so they put no load on a
 /// node.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -58,7 +66,38 @@ type ReadCounter = Box<dyn FnMut(&[u8]) + Send>;
 type Socket = InspectReader<Either<TcpStream, Box<dial::Stream>>, ReadCounter>;
 
 /// The future that performs a connection's I/O.
-type Driver = http2::Connection<TokioIo<Socket>, Body, TokioExecutor>;
+type Driver = http2::Connection<TokioIo<Socket>, Body, Tasks>;
+
+/// Spawns the tasks of one connection, which end when the token is cancelled.
+#[derive(Clone, Default)]
+struct Tasks(CancellationToken);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
+    fn execute(&self, task: F) {
+        tokio::spawn(self.0.clone().run_until_cancelled_owned(task));
+    }
+}
+
+/// Measures the time to connect in ticks. A period in which the runtime was blocked or the process
+/// was suspended counts as one tick, because it says nothing about the node.
+#[derive(Default)]
+struct ConnectTimer {
+    elapsed: Duration,
+}
+
+impl ConnectTimer {
+    /// Awaits `work`, or returns `None` once `limit` has elapsed in total.
+    async fn limit<T>(&mut self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = pin!(work);
+        while self.elapsed < limit {
+            if let Ok(output) = timeout(CONNECT_TICK, &mut work).await {
+                return Some(output);
+            }
+            self.elapsed += CONNECT_TICK;
+        }
+        None
+    }
+}
 
 /// The connection closed before the request was sent.
 #[derive(Debug, thiserror::Error)]
@@ -78,13 +117,56 @@ pub(super) struct Dialer<'a> {
 
 /// An open connection. Once dropped, it closes after its last response.
 pub(super) struct Connection {
-    sender: http2::SendRequest<Body>,
+    pub(super) channel: Channel,
     driver: Weak<Mutex<Driver>>,
-    origin: Uri,
-    security: Option<Arc<CallerSecurity>>,
-    authorization: Option<HeaderValue>,
+    tasks: Tasks,
+    pub(super) security: Option<Arc<CallerSecurity>>,
     is_retired: AtomicBool,
+    /// The bytes that this connection has received.
+    received_bytes: Arc<AtomicU64>,
+    /// The start of the first request that was abandoned while `received_bytes` had this value.
+    unanswered: Mutex<Option<(Instant, u64)>>,
     pub(super) pipeline: Pipeline,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // A graceful close first sends the buffered requests, which a frozen node never reads.
+        if *self.is_retired.get_mut() {
+            self.tasks.0.cancel();
+        }
+    }
+}
+
+/// Retires a silent connection when it is dropped before [`Self::disarm`], that is, when its request
+/// times out or is cancelled. A gateway may have forgotten the connection, for example while the
+/// process was suspended, and pings would need 40 s to show that.
+pub(super) struct SilenceDetector<'a> {
+    connection: &'a Connection,
+    started: Instant,
+    received_before: u64,
+}
+
+impl SilenceDetector<'_> {
+    pub(super) fn disarm(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for SilenceDetector<'_> {
+    fn drop(&mut self) {
+        let received = self.connection.received_bytes.load(Ordering::Relaxed);
+        if received != self.received_before {
+            return;
+        }
+        let mut unanswered = self.connection.unanswered.lock();
+        let earlier = unanswered.filter(|(_, bytes)| *bytes == received);
+        let since = earlier.map_or(self.started, |(since, _)| since.min(self.started));
+        *unanswered = Some((since, received));
+        if since.elapsed() >= SILENCE_MAX {
+            self.connection.retire();
+        }
+    }
 }
 
 impl Dialer<'_> {
@@ -118,64 +200,68 @@ impl Dialer<'_> {
         let authorization = connected.authorization.map(HeaderValue::try_from).transpose();
         let authorization = authorization.map_err(|error| Failure::unconnected(endpoint, error))?;
 
-        let (sender, driver) = http2::Builder::new(TokioExecutor::new())
+        let (tasks, received_bytes) = (Tasks::default(), Arc::<AtomicU64>::default());
+        let socket = InspectReader::new(connected.stream, self.read_counter(&received_bytes));
+        let (sender, driver) = http2::Builder::new(tasks.clone())
             .timer(TokioTimer::new())
             .keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .initial_max_send_streams(initial_streams)
-            .handshake(TokioIo::new(InspectReader::new(connected.stream, self.read_counter())))
+            .handshake(TokioIo::new(socket))
             .await
             .map_err(|error| Failure::unconnected(endpoint, error))?;
         let running = Arc::new(Mutex::new(driver));
         let driver = Arc::downgrade(&running);
         let run = poll_fn(move |context| running.lock().poll_unpin(context));
         tokio::spawn(self.closed.clone().run_until_cancelled_owned(run));
-        let (security, is_retired) = (self.security.clone(), AtomicBool::new(false));
-        let pipeline = Pipeline::default();
         Ok(Arc::new(Connection {
-            sender,
+            channel: Channel(Arc::new(RequestSender { sender, origin, authorization })),
             driver,
-            origin,
-            security,
-            authorization,
-            is_retired,
-            pipeline,
+            tasks,
+            security: self.security.clone(),
+            is_retired: AtomicBool::new(false),
+            received_bytes,
+            unanswered: Mutex::default(),
+            pipeline: Pipeline::default(),
         }))
     }
 
     /// Opens the TCP connection, and performs the TLS handshake if the endpoint has one.
     async fn open_socket(&self) -> Result<ClientConnection, Failure> {
         let endpoint = self.endpoint;
-        let started = Instant::now();
+        let mut timer = ConnectTimer::default();
         let timed_out =
             |limit| Failure::unconnected(endpoint, format!("timed out after {limit:?}"));
 
-        let socket = timeout(CONNECT_TIMEOUT, connect(endpoint))
+        let socket = timer
+            .limit(CONNECT_TIMEOUT, connect(endpoint))
             .await
-            .map_err(|_| timed_out(CONNECT_TIMEOUT))?
+            .ok_or_else(|| timed_out(CONNECT_TIMEOUT))?
             .map_err(|error| Failure::unconnected(endpoint, error))?;
 
         let limit = if self.is_last_resort { LAST_RESORT_TIMEOUT } else { CONNECT_TIMEOUT };
-        timeout_at(started + limit, handshake(socket, endpoint, self.security.as_deref()))
+        timer
+            .limit(limit, handshake(socket, endpoint, self.security.as_deref()))
             .await
-            .map_err(|_| timed_out(limit))?
+            .ok_or_else(|| timed_out(limit))?
             .map_err(|error| match error.kind() {
                 ErrorKind::InvalidData => Failure::refused_tls(endpoint, error),
                 _ => Failure::unconnected(endpoint, error),
             })
     }
 
-    fn read_counter(&self) -> ReadCounter {
-        let received_bytes = Arc::clone(self.received_bytes);
+    fn read_counter(&self, of_connection: &Arc<AtomicU64>) -> ReadCounter {
+        let counters = [self.received_bytes, of_connection].map(Arc::clone);
         Box::new(move |data| {
-            received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+            for counter in &counters {
+                counter.fetch_add(data.len() as u64, Ordering::Relaxed);
+            }
         })
     }
 
     /// True if `connection` accepts new calls and has the current credential and certificates.
     pub(super) fn can_reuse(&self, connection: &Connection) -> bool {
-        !connection.is_retired.load(Ordering::Relaxed)
-            && !connection.is_closed()
+        connection.accepts_calls()
             && connection.security.as_ref().map(Arc::as_ptr)
                 == self.security.as_ref().map(Arc::as_ptr)
     }
@@ -183,7 +269,17 @@ impl Dialer<'_> {
 
 impl Connection {
     pub(super) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+        self.channel.0.sender.is_closed()
+    }
+
+    pub(super) fn accepts_calls(&self) -> bool {
+        !self.is_retired.load(Ordering::Relaxed) && !self.is_closed()
+    }
+
+    /// Starts to watch for a response to a request that is sent now.
+    pub(super) fn detect_silence(&self) -> SilenceDetector<'_> {
+        let received_before = self.received_bytes.load(Ordering::Relaxed);
+        SilenceDetector { connection: self, started: Instant::now(), received_before }
     }
 
     /// Waits for the server's settings on a connection that was opened with a stream limit of 0.
@@ -206,9 +302,15 @@ impl Connection {
     }
 }
 
-/// The transport that a stub uses for one attempt.
+/// The transport that a stub uses. Its user also keeps the [`Connection`] while it needs responses.
 #[derive(Clone)]
-pub(crate) struct Channel(pub(super) Arc<Connection>);
+pub(crate) struct Channel(Arc<RequestSender>);
+
+struct RequestSender {
+    sender: http2::SendRequest<Body>,
+    origin: Uri,
+    authorization: Option<HeaderValue>,
+}
 
 impl Service<Request<Body>> for Channel {
     type Response = Response<Incoming>;

@@ -12,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 
+use super::hook::{Hook, TRACE_HEADERS};
 use super::peer::Peer;
+use super::request_ids::RequestIds;
 use super::router::{EPOCH_HEADER, Router};
 use super::{Client, Failure, Shared, failover};
 use crate::Endpoint;
@@ -53,8 +55,9 @@ pub(crate) struct Config {
     pub(crate) token: Option<String>,
     /// Whether calls go directly to the replicas of their shard.
     pub(crate) routing: bool,
-    /// Whether concurrent small calls share messages.
+    /// Whether small calls share a stream.
     pub(crate) pipelining: bool,
+    pub(crate) hook: Option<Hook>,
     /// Whether the environment variables above apply.
     pub(crate) reads_environment: bool,
 }
@@ -68,6 +71,7 @@ impl Default for Config {
             token: None,
             routing: true,
             pipelining: true,
+            hook: None,
             reads_environment: true,
         }
     }
@@ -88,7 +92,7 @@ impl Shared {
         Arc::new(Self {
             peers: endpoints.into_iter().map(Peer::new).collect(),
             turn: AtomicUsize::new(0),
-            small_calls: AtomicUsize::new(0),
+            request_ids: RequestIds::default(),
             security,
             router: routing.then(|| Router::new(uses_tls)),
             hedging_resumes: parking_lot::Mutex::default(),
@@ -118,7 +122,8 @@ impl Client {
             deadline: None,
             connects_within: None,
             first_limit: failover::FIRST_LIMIT_MAX,
-            headers: Arc::default(),
+            headers: None,
+            hook: None,
             window: None,
             is_elastic: false,
             pipelines: false,
@@ -134,6 +139,7 @@ impl Client {
             token,
             routing,
             pipelining,
+            hook,
             reads_environment,
         } = config;
         let variable =
@@ -172,7 +178,7 @@ impl Client {
             security.check_private(endpoint).map_err(invalid)?;
         }
         let client = Self::over(Shared::new(endpoints, source, routing), timeout);
-        Ok(Self { pipelines: pipelining, ..client.connects_within(UNREACHABLE_MAX) })
+        Ok(Self { pipelines: pipelining, hook, ..client.connects_within(UNREACHABLE_MAX) })
     }
 
     /// Authenticates with the credential in `security`. Endpoints without a scheme use TLS, and their
@@ -238,7 +244,9 @@ impl Client {
                 || invalid(format!("the value of the header {key} is not printable ASCII")),
             )?;
         let mut client = self.clone();
-        Arc::make_mut(&mut client.headers).insert(key, value);
+        // A call on a stream can carry no other header.
+        client.pipelines &= TRACE_HEADERS.contains(&key.as_str());
+        Arc::make_mut(client.headers.get_or_insert_default()).insert(key, value);
         Ok(client)
     }
 

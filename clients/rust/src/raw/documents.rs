@@ -1,7 +1,6 @@
 //! Touch, Patch and Count.
 
 use super::call::CallPolicy;
-use super::pipeline::pipelined;
 use super::{Client, Failure, kv, request_id};
 use crate::proto::v1::{CountRequest, PatchRequest, PatchResponse, TouchRequest, TouchResponse};
 
@@ -10,14 +9,16 @@ impl Client {
     pub async fn touch(&self, mut request: TouchRequest) -> Result<TouchResponse, Failure> {
         let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
-        self.routed(policy, &request, pipelined!(self, "Touch", touch)).await
+        let touch = |channel, request| async move { kv(channel).touch(request).await };
+        self.pipelined(policy, &request, touch).await
     }
 
     /// Changes part of a document. Adds a `request_id` if there is none.
     pub async fn patch(&self, mut request: PatchRequest) -> Result<PatchResponse, Failure> {
         let policy = CallPolicy::hedged_write(self.timeout);
         request.request_id.get_or_insert_with(request_id);
-        self.routed(policy, &request, pipelined!(self, "Patch", patch)).await
+        let patch = |channel, request| async move { kv(channel).patch(request).await };
+        self.pipelined(policy, &request, patch).await
     }
 
     /// Counts the keys in a range by adding up all pages. The timeout applies to each page.

@@ -233,6 +233,11 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
+/// True if `status` has a reason, which means that it comes from a node.
+pub(super) fn has_reason(status: &Status) -> bool {
+    status.get_details_error_info().is_some_and(|info| info.domain == DOMAIN)
+}
+
 /// True if the call was not sent because its connection was already closed.
 fn is_channel_closed(status: &Status) -> bool {
     let mut next = status.source();
@@ -246,7 +251,7 @@ fn is_channel_closed(status: &Status) -> bool {
 }
 
 /// Returns the message with its root cause, because "transport error" alone is not informative.
-fn with_root(status: &Status) -> String {
+pub(super) fn with_root(status: &Status) -> String {
     let mut root = None;
     let mut next = status.source();
     while let Some(error) = next {

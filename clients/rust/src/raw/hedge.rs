@@ -14,7 +14,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::attempt::{Attempt, Sender};
+use super::attempt::{Attempt, Rpc};
 use super::peer::{Peer, Slot};
 use super::{Client, Failure};
 
@@ -35,22 +35,22 @@ impl Attempt<'_> {
     /// may have received the request.
     pub(super) async fn run_hedged(
         &self,
-        send: &Sender<'_>,
+        rpc: &Rpc<'_, '_>,
         is_hedged: &mut bool,
     ) -> Result<Slot, Failure> {
         let shared = &self.client.shared;
         if !self.policy.may_hedge || shared.peers.len() == 1 && !self.client.routes_to_peers() {
-            return self.run(send).await;
+            return self.run(rpc).await;
         }
 
         let hedge = async {
             sleep(PROBE_DELAY).await;
             // Boxed, because few attempts get this far.
-            Box::pin(self.hedge(send, is_hedged)).await
+            Box::pin(self.hedge(rpc, is_hedged)).await
         };
         let result = tokio::select! {
             biased;
-            result = self.run(send) => result,
+            result = self.run(rpc) => result,
             result = hedge => return result,
         };
 
@@ -61,13 +61,11 @@ impl Attempt<'_> {
     }
 
     /// Probes the node and sends hedges, one at a time, until a hedge has a final result.
-    async fn hedge(&self, send: &Sender<'_>, is_hedged: &mut bool) -> Result<Slot, Failure> {
+    async fn hedge(&self, rpc: &Rpc<'_, '_>, is_hedged: &mut bool) -> Result<Slot, Failure> {
         loop {
             if let Some(substitute) = self.client.substitute_for(self.peer).await {
                 *is_hedged = true;
-                match (Attempt { peer: &substitute, is_last_resort: false, ..*self })
-                    .run(send)
-                    .await
+                match (Attempt { peer: &substitute, is_last_resort: false, ..*self }).run(rpc).await
                 {
                     Err(failure) if failure.is_transient() || failure.is_timeout() => {}
                     result => return result,

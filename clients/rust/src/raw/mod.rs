@@ -4,7 +4,7 @@
 //! It follows the same rules as the other clients (`clients/SPECIFICATION.md`):
 //!
 //! * A call goes to the endpoint that responded last, unless it is routed to a replica. A client
-//!   from [`Client::new`] does not route.
+//!   from [`Client::new`] does not route, and sends every call as its own RPC.
 //! * A single deadline covers all attempts.
 //! * After a transient failure, the call is retried at the next endpoint, with jittered exponential
 //!   backoff.
@@ -18,6 +18,7 @@ mod attempt;
 mod backup;
 mod bandwidth;
 pub(crate) mod call;
+mod call_stream;
 mod channel;
 mod config;
 mod delete_range;
@@ -25,6 +26,7 @@ mod documents;
 mod failover;
 mod failure;
 mod hedge;
+mod hook;
 mod key_history;
 mod lease;
 mod lock;
@@ -33,6 +35,7 @@ mod peer;
 mod pipeline;
 mod policy;
 mod query;
+mod request_ids;
 mod ring;
 mod rollback;
 mod route;
@@ -58,7 +61,6 @@ use tonic::metadata::MetadataMap;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-use uuid::Uuid;
 
 pub use self::backup::BackupFile;
 use self::bandwidth::SendWindow;
@@ -66,11 +68,14 @@ use self::call::CallPolicy;
 pub(crate) use self::channel::Channel;
 pub(crate) use self::config::Config;
 pub use self::failure::Failure;
+use self::hook::Hook;
+pub(crate) use self::hook::Trace;
 pub use self::lease::Lease;
 pub(crate) use self::lease::RevokeOnDrop;
 pub use self::lock::{Lock, LockWatch, Release};
 use self::peer::Peer;
-use self::pipeline::pipelined;
+use self::request_ids::RequestIds;
+pub(crate) use self::request_ids::request_id;
 pub use self::rollback::RollbackPlan;
 use self::router::Router;
 pub use self::scan::Scan;
@@ -110,11 +115,12 @@ pub struct Client {
     connects_within: Option<Duration>,
     /// The longest first wait for an endpoint that may be frozen; see [`failover`].
     first_limit: Duration,
-    headers: Arc<MetadataMap>,
+    headers: Option<Arc<MetadataMap>>,
+    hook: Option<Hook>,
     window: Option<Arc<SendWindow>>,
     /// Whether timeouts grow with the data that is transferred; see [`bandwidth`].
     is_elastic: bool,
-    /// Whether concurrent small calls share messages; see [`pipeline`].
+    /// Whether small calls share a stream; see [`pipeline`].
     pipelines: bool,
 }
 
@@ -124,8 +130,7 @@ struct Shared {
     peers: Vec<Arc<Peer>>,
     /// Failover counter, incremented to advance to the next endpoint.
     turn: AtomicUsize,
-    /// The number of calls in flight that may share a message, whether they do or not.
-    small_calls: AtomicUsize,
+    request_ids: RequestIds,
     security: SecuritySource,
     /// `None` if routing is disabled.
     router: Option<Router>,
@@ -191,14 +196,18 @@ impl Client {
     /// Stores one value. Adds a `request_id` if there is none.
     pub async fn put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
         let policy = CallPolicy::hedged_write(self.timeout);
-        request.request_id.get_or_insert_with(request_id);
-        self.routed(policy, &request, pipelined!(self, "Put", put)).await
+        let slot = self.shared.request_ids.assign(&mut request.request_id);
+        let put = |channel, request| async move { kv(channel).put(request).await };
+        let response = self.pipelined(policy, &request, put).await?;
+        self.shared.request_ids.release(slot);
+        Ok(response)
     }
 
     /// Reads one key. Returns `None` if the key does not exist.
     pub async fn get(&self, request: GetRequest) -> Result<Option<GetResponse>, Failure> {
         let policy = CallPolicy::read(self.timeout);
-        match self.routed(policy, &request, pipelined!(self, "Get", get)).await {
+        let get = |channel, request| async move { kv(channel).get(request).await };
+        match self.pipelined(policy, &request, get).await {
             Err(failure) if failure.reason == "KEY_NOT_FOUND" => Ok(None),
             other => other.map(Some),
         }
@@ -207,8 +216,11 @@ impl Client {
     /// Removes one key. Adds a `request_id` if there is none.
     pub async fn delete(&self, mut request: DeleteRequest) -> Result<DeleteResponse, Failure> {
         let policy = CallPolicy::hedged_write(self.timeout);
-        request.request_id.get_or_insert_with(request_id);
-        self.routed(policy, &request, pipelined!(self, "Delete", delete)).await
+        let slot = self.shared.request_ids.assign(&mut request.request_id);
+        let delete = |channel, request| async move { kv(channel).delete(request).await };
+        let response = self.pipelined(policy, &request, delete).await?;
+        self.shared.request_ids.release(slot);
+        Ok(response)
     }
 
     /// Executes a transaction. Adds a `request_id` if there is none.
@@ -462,9 +474,4 @@ fn history_backup(channel: Channel) -> HistoryBackupServiceClient<Channel> {
 
 fn etcd_admin(channel: Channel) -> EtcdAdminServiceClient<Channel> {
     EtcdAdminServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
-}
-
-/// Generates a request id: a random UUID.
-pub(crate) fn request_id() -> String {
-    Uuid::new_v4().simple().to_string()
 }

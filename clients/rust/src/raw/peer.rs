@@ -1,4 +1,4 @@
-//! The connections to one node: one for unary calls, and a pool for streams.
+//! The connections to one node: one for unary and pipelined calls, and a pool for other streams.
 //!
 //! A server limits the concurrent streams of a connection, and HTTP/2 queues further requests
 //! without an error. Long-lived streams have their own connections so that no call waits for them.
@@ -31,6 +31,8 @@ pub(super) struct Peer {
     pub(super) endpoint: Endpoint,
     /// True if the node has passed a health check, and has failed no call since.
     pub(super) is_healthy: AtomicBool,
+    /// True if a call would join a message that is about to be sent.
+    pub(super) is_gathering: Arc<AtomicBool>,
     pub(super) last_probe: LastProbe,
     runtimes: parking_lot::Mutex<Vec<Arc<RuntimeConnections>>>,
     /// The last failure to connect, and its time.
@@ -46,7 +48,9 @@ impl fmt::Debug for Peer {
 /// The connections that one runtime has opened.
 struct RuntimeConnections {
     runtime: runtime::Id,
-    unary: Mutex<Option<Arc<Connection>>>,
+    unary: parking_lot::Mutex<Option<Arc<Connection>>>,
+    /// Held while `unary` is replaced, so that concurrent calls open only one connection.
+    connecting: Mutex<()>,
     pool: Mutex<Vec<PoolEntry>>,
 }
 
@@ -84,6 +88,7 @@ impl Peer {
         Arc::new(Self {
             endpoint,
             is_healthy: AtomicBool::new(false),
+            is_gathering: Arc::default(),
             last_probe: LastProbe::default(),
             runtimes: parking_lot::Mutex::default(),
             connect_failure: parking_lot::Mutex::default(),
@@ -104,30 +109,39 @@ impl Peer {
 
         let new = Arc::new(RuntimeConnections {
             runtime,
-            unary: Mutex::default(),
+            unary: parking_lot::Mutex::default(),
+            connecting: Mutex::default(),
             pool: Mutex::default(),
         });
         runtimes.push(Arc::clone(&new));
         new
     }
 
-    /// True if a call from the current runtime would join a message that is about to be sent.
-    pub(super) fn is_gathering(&self) -> bool {
-        let connections = self.connections();
-        let Ok(unary) = connections.unary.try_lock() else { return false };
-        unary.as_ref().is_some_and(|connection| connection.pipeline.is_gathering())
+    /// Returns a slot on the connection for unary calls, if that connection is open.
+    pub(super) fn open_unary_slot(&self) -> Option<Slot> {
+        let runtime = Handle::current().id();
+        let connection = {
+            let runtimes = self.runtimes.lock();
+            runtimes.iter().find(|known| known.runtime == runtime)?.unary.lock().clone()?
+        };
+        connection.accepts_calls().then(|| Slot { connection, streams: None })
     }
 
     /// Returns a slot on the connection for unary calls, and connects if necessary.
     pub(super) async fn unary_slot(&self, dialer: &Dialer<'_>) -> Result<Slot, Failure> {
         let queued_at = Instant::now();
         let connections = self.connections();
-        let mut unary = connections.unary.lock().await;
-        let connection = match unary.take().filter(|connection| dialer.can_reuse(connection)) {
+        let _turn = connections.connecting.lock().await;
+        let reusable = {
+            let mut unary = connections.unary.lock();
+            unary.take_if(|connection| !dialer.can_reuse(connection));
+            unary.clone()
+        };
+        let connection = match reusable {
             Some(connection) => connection,
             None => self.connect(dialer, STREAMS_PER_CONNECTION, queued_at).await?,
         };
-        *unary = Some(Arc::clone(&connection));
+        *connections.unary.lock() = Some(Arc::clone(&connection));
         Ok(Slot { connection, streams: None })
     }
 

@@ -1,268 +1,260 @@
-//! Automatic pipelining: concurrent small calls on one connection share a `Pipeline` RPC. See
-//! "Pipelining" in `clients/SPECIFICATION.md`.
+//! Automatic pipelining: the small calls on one connection share a `Multiplex` stream. This module
+//! decides when a stream opens and ends, and when calls are unary instead. See "Pipelining" in
+//! `clients/SPECIFICATION.md`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::join_all;
+use futures::FutureExt as _;
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Extensions, Request, Response, Status};
+use tonic::{Code, Status};
 
-use super::{Channel, Client, RESPONSE_BYTES_MAX, Shared};
-use crate::proto::v1::pipeline_service_client::PipelineServiceClient;
-use crate::proto::v1::pipelined_result::Outcome;
-use crate::proto::v1::{PipelineRequest, PipelinedCall};
-
-/// The response header with which a node offers pipelining.
-const OFFER_HEADER: &str = "kvstore-pipeline";
+use super::call_stream::{CallStream, QueuedCall, Reply, SendHalf, Ticket, stub};
+use super::channel::Connection;
+use super::failure::has_reason;
+use super::peer::Peer;
+use super::{Channel, Shared};
 
 /// A larger request has its own RPC.
-const CALL_BYTES_MAX: usize = 4 << 10;
+pub(super) const CALL_BYTES_MAX: usize = 16 << 10;
 
-/// The limits of one message.
-const MESSAGE_CALLS_MAX: usize = 128;
-const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// How long calls wait for the response headers of a connection's first stream.
+const HEADERS_WAIT: Duration = Duration::from_secs(1);
 
-/// How long calls stay unary after a node or a proxy has rejected the `Pipeline` RPC.
+/// A stream is half-closed after this time without calls, or at this age.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// How long calls stay unary after a node or a proxy has rejected a stream.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The deadline of an attempt, as an extension of its request. Only a client that pipelines adds it.
-#[derive(Clone, Copy)]
-pub(super) struct AttemptDeadline(pub(super) Instant);
+/// The lowest stream limit that leaves capacity for a unary call beside a stream and its successor.
+const STREAM_LIMIT_MIN: usize = 3;
 
-/// The pipelining state of one connection.
+/// The pipelining state of one connection. It is not shared by all connections to a node, because
+/// a load balancer may send each connection to another server.
 #[derive(Default)]
-pub(super) struct Pipeline {
-    /// True once the node has offered pipelining on this connection.
-    is_offered: AtomicBool,
-    paused_until: Mutex<Option<Instant>>,
-    /// The calls for the next message. While there are any, a task is about to send them.
-    queue: Mutex<Vec<QueuedCall>>,
+pub(super) struct Pipeline(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    support: Support,
+    paused_until: Option<Instant>,
+    stream: Option<SendHalf>,
 }
 
-struct QueuedCall {
-    method: &'static str,
-    request: Bytes,
-    deadline: Instant,
-    reply: oneshot::Sender<Reply>,
+/// Whether the other end of a connection serves `Multiplex`.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Support {
+    /// Calls wait for the response headers of the first stream.
+    #[default]
+    Unknown,
+    /// A stream was rejected, or its headers are late. Calls are unary until a stream has headers.
+    Doubtful,
+    Confirmed,
 }
 
-/// The encoded response, or `None` if the call was not started and must be sent as a unary RPC.
-type Reply = Result<Option<Bytes>, Status>;
+/// The future reply of a call. Dropping it removes the call from the queue.
+pub(super) struct PendingReply {
+    receiver: oneshot::Receiver<Reply>,
+    /// `None` after the reply.
+    queued: Option<(Arc<CallStream>, Ticket)>,
+}
 
-/// Counts a call as in flight until it is dropped.
-struct InFlight<'a>(&'a AtomicUsize);
+impl Future for PendingReply {
+    type Output = Reply;
 
-impl Drop for InFlight<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
+        let reply = ready!(self.receiver.poll_unpin(context));
+        self.queued = None;
+        Poll::Ready(reply.expect("the stream outlives this future, and completes every call"))
     }
 }
 
-/// Returns the function that makes one attempt of the `KvService` method `$name`.
-macro_rules! pipelined {
-    ($client:expr, $name:literal, $method:ident) => {
-        |channel, request| {
-            $client.pipelined($name, channel, request, |channel, request| async move {
-                kv(channel).$method(request).await
-            })
+impl Drop for PendingReply {
+    fn drop(&mut self) {
+        if let Some((stream, ticket)) = &self.queued {
+            stream.withdraw(*ticket);
         }
-    };
+    }
 }
-pub(super) use pipelined;
 
-impl Client {
-    /// Makes one attempt of the `KvService` method `method`: in a shared message if other calls are in
-    /// flight, and otherwise with `unary`.
-    pub(super) async fn pipelined<M, A, F>(
-        &self,
-        method: &'static str,
-        channel: Channel,
-        mut request: Request<M>,
-        unary: impl FnOnce(Channel, Request<M>) -> F,
-    ) -> Result<Response<A>, Status>
-    where
-        M: Message,
-        A: Message + Default,
-        F: Future<Output = Result<Response<A>, Status>>,
-    {
-        let deadline = request.extensions().get().filter(|_| self.may_pipeline(request.get_ref()));
-        let Some(&AttemptDeadline(deadline)) = deadline else {
-            return unary(channel, request).await;
+impl Connection {
+    /// Queues a call on the current stream, which is opened if necessary. Returns `None` if the call
+    /// must be unary.
+    pub(super) fn pipeline(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        peer: &Peer,
+        (mut call, receiver): (QueuedCall, oneshot::Receiver<Reply>),
+    ) -> Option<PendingReply> {
+        let mut state = self.pipeline.0.lock();
+        if state.paused_until.is_some_and(|end| Instant::now() < end) {
+            return None;
+        }
+        state.paused_until = None;
+
+        let is_doubtful = state.support == Support::Doubtful;
+        match &state.stream {
+            Some(SendHalf(stream)) if !is_doubtful => match stream.push(call) {
+                Ok(ticket) => {
+                    let queued = Some((Arc::clone(stream), ticket));
+                    return Some(PendingReply { receiver, queued });
+                }
+                Err(returned) => call = *returned,
+            },
+            Some(SendHalf(stream)) if !stream.is_half_closed() => return None,
+            _ => {}
+        }
+
+        let is_held = state.support != Support::Confirmed;
+        let stream = CallStream::new(is_held, Arc::clone(&peer.is_gathering));
+        let ticket = if is_doubtful { None } else { stream.push(call).ok() };
+        state.stream = Some(SendHalf(Arc::clone(&stream)));
+        drop(state);
+
+        let driver = StreamDriver {
+            stream: Arc::clone(&stream),
+            connection: Arc::downgrade(self),
+            shared: Arc::downgrade(shared),
+        };
+        tokio::spawn(driver.run(self.channel.clone()));
+        ticket.map(|ticket| PendingReply { receiver, queued: Some((stream, ticket)) })
+    }
+}
+
+/// The task that runs the RPC of one stream. Its references are weak, so that dropping the last
+/// client closes the connection.
+struct StreamDriver {
+    stream: Arc<CallStream>,
+    connection: Weak<Connection>,
+    shared: Weak<Shared>,
+}
+
+impl StreamDriver {
+    async fn run(self, channel: Channel) {
+        let Some(closed) = self.shared.upgrade().map(|shared| shared.closed.clone()) else {
+            return self.stream.end(&Reply::NotStarted);
+        };
+        let mut has_results = false;
+        // A branch that ends drops the RPC, which cancels it.
+        let status = tokio::select! {
+            biased;
+            result = self.exchange(channel, &mut has_results) => result.err(),
+            () = self.limit_lifetime() => None,
+            () = closed.cancelled() => None,
         };
 
-        let pipeline = &channel.0.pipeline;
-        let is_alone = self.shared.small_calls.fetch_add(1, Ordering::Relaxed) == 0;
-        let _in_flight = InFlight(&self.shared.small_calls);
-
-        if !is_alone && pipeline.is_offered.load(Ordering::Relaxed) {
-            let (reply, replied) = oneshot::channel();
-            let encoded = request.get_ref().encode_to_vec().into();
-            let call = QueuedCall { method, request: encoded, deadline, reply };
-            self.enqueue(&channel, call, request.metadata());
-
-            let no_result = |_| Status::unavailable("the pipeline ended without the call's result");
-            if let Some(response) = replied.await.map_err(no_result)?? {
-                let malformed = |cause| Status::internal(format!("malformed response: {cause}"));
-                return A::decode(&response[..]).map(Response::new).map_err(malformed);
-            }
-            request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+        let has_reason = status.as_ref().is_some_and(has_reason);
+        let is_rejected = !has_results
+            && status.as_ref().is_some_and(|status| {
+                has_reason || !may_be_transport(status.code()) || self.stream.is_held()
+            });
+        if is_rejected {
+            self.update(|state| {
+                state.support = Support::Doubtful;
+                state.paused_until = Some(Instant::now() + PAUSE);
+            });
         }
 
-        let response = unary(channel.clone(), request).await?;
-        pipeline.observe(response.metadata());
-        Ok(response)
-    }
-
-    /// False for a large request, and for a call with its own headers.
-    fn may_pipeline(&self, request: &impl Message) -> bool {
-        self.headers.is_empty() && request.encoded_len() <= CALL_BYTES_MAX
-    }
-
-    /// Adds `call` to the next message, which has the `metadata` of its first call.
-    fn enqueue(&self, channel: &Channel, call: QueuedCall, metadata: &MetadataMap) {
-        let mut queue = channel.0.pipeline.queue.lock();
-        queue.push(call);
-        let is_first = queue.len() == 1;
-        drop(queue);
-
-        if is_first {
-            let flush = flush(Arc::clone(&self.shared), channel.clone(), metadata.clone());
-            tokio::spawn(self.shared.closed.clone().run_until_cancelled_owned(flush));
-        }
-    }
-}
-
-impl Pipeline {
-    /// True if a call would join a message that is about to be sent.
-    pub(super) fn is_gathering(&self) -> bool {
-        !self.queue.lock().is_empty()
-    }
-
-    /// Notes whether a unary response offers pipelining.
-    fn observe(&self, metadata: &MetadataMap) {
-        let is_paused = || self.paused_until.lock().is_some_and(|end| Instant::now() < end);
-        if !self.is_offered.load(Ordering::Relaxed)
-            && metadata.contains_key(OFFER_HEADER)
-            && !is_paused()
-        {
-            self.is_offered.store(true, Ordering::Relaxed);
-        }
-    }
-
-    fn pause(&self) {
-        *self.paused_until.lock() = Some(Instant::now() + PAUSE);
-        self.is_offered.store(false, Ordering::Relaxed);
-    }
-}
-
-/// Sends the queued calls, after the tasks that are already runnable have added theirs.
-async fn flush(shared: Arc<Shared>, channel: Channel, metadata: MetadataMap) {
-    tokio::task::yield_now().await;
-    let mut calls = std::mem::take(&mut *channel.0.pipeline.queue.lock());
-    calls.retain(|call| !call.reply.is_closed());
-
-    let mut messages: Vec<Vec<QueuedCall>> = Vec::new();
-    let mut bytes = 0;
-    for call in calls {
-        bytes += call.request.len();
-        match messages.last_mut() {
-            Some(last) if last.len() < MESSAGE_CALLS_MAX && bytes <= MESSAGE_BYTES_MAX => {
-                last.push(call);
-            }
-            _ => {
-                bytes = call.request.len();
-                messages.push(vec![call]);
-            }
-        }
-    }
-    join_all(messages.into_iter().map(|calls| send(&shared, &channel, &metadata, calls))).await;
-}
-
-/// Sends one message, and replies to each of its calls.
-async fn send(shared: &Shared, channel: &Channel, metadata: &MetadataMap, calls: Vec<QueuedCall>) {
-    let now = Instant::now();
-    let deadline = calls.iter().map(|call| call.deadline).fold(now, Instant::max);
-
-    let mut message = PipelineRequest::default();
-    let mut replies = Vec::with_capacity(calls.len());
-    for QueuedCall { method, request, deadline, reply } in calls {
-        let timeout_ms = u32::try_from((deadline - now).as_millis()).unwrap_or(u32::MAX).max(1);
-        message.calls.push(PipelinedCall {
-            method: method.to_owned(),
-            request,
-            timeout_ms,
-            ..Default::default()
+        self.stream.end(&match status {
+            _ if has_reason || is_rejected => Reply::NotStarted,
+            Some(status) => Reply::Lost(Status::unavailable(super::failure::with_root(&status))),
+            None => Reply::Lost(Status::unavailable("the stream ended without the call's result")),
         });
-        replies.push(Some(reply));
     }
 
-    let mut request = Request::from_parts(metadata.clone(), Extensions::new(), message);
-    request.set_timeout(deadline - now);
-    let result = match replies.len() {
-        1 => Ok(Ok(())),
-        _ => timeout_at(deadline, exchange(shared, channel, request, &mut replies)).await,
-    };
-
-    let rest = match result {
-        Ok(Ok(())) => Ok(None),
-        Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::deadline_exceeded("the pipeline timed out")),
-    };
-    for reply in replies.into_iter().flatten() {
-        drop(reply.send(rest.clone()));
-    }
-}
-
-/// Runs the RPC, and takes the reply of each call that has a result. After `Ok`, the remaining calls
-/// were not started.
-async fn exchange(
-    shared: &Shared,
-    channel: &Channel,
-    request: Request<PipelineRequest>,
-    replies: &mut [Option<oneshot::Sender<Reply>>],
-) -> Result<(), Status> {
-    let mut stub =
-        PipelineServiceClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let response = match stub.pipeline(request).await {
-        Err(status) if !may_be_transport(status.code()) => {
-            channel.0.pipeline.pause();
-            return Ok(());
+    /// Opens the RPC, and delivers results until it ends.
+    async fn exchange(&self, channel: Channel, has_results: &mut bool) -> Result<(), Status> {
+        let response = stub(channel).multiplex(Arc::clone(&self.stream).requests()).await?;
+        // tonic reports an HTTP error, such as a proxy's error page, only with the first message.
+        if is_grpc(response.metadata()) {
+            self.confirm(response.metadata())?;
         }
-        other => other?,
-    };
-    if let Some(router) = &shared.router {
-        router.check_epoch(response.metadata());
-    }
 
-    let broken = |status: Status| Status::unavailable(status.message());
-    let mut messages = response.into_inner();
-    while let Some(message) = messages.message().await.map_err(broken)? {
-        for result in message.results {
-            if let Some(reply) = replies.get_mut(result.index as usize).and_then(Option::take) {
-                drop(reply.send(reply_of(result.outcome)));
+        let mut messages = response.into_inner();
+        let mut epoch = 0;
+        while let Some(message) = messages.message().await? {
+            *has_results |= !message.results.is_empty();
+            if message.epoch != 0 {
+                epoch = message.epoch;
             }
+            // Every message repeats the check, because a refresh may have fetched an outdated ring.
+            if epoch != 0
+                && let Some(shared) = self.shared.upgrade()
+                && let Some(router) = &shared.router
+            {
+                router.check_epoch(epoch);
+            }
+            self.stream.deliver(message.results);
+        }
+
+        if self.stream.is_held() {
+            return Err(Status::unimplemented("the stream ended without response headers"));
+        }
+        Ok(())
+    }
+
+    /// Handles the response headers.
+    fn confirm(&self, headers: &MetadataMap) -> Result<(), Status> {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.request_ids.observe(headers);
+        }
+        if self.stream.is_held() {
+            let limit = self.connection.upgrade().and_then(|connection| connection.stream_limit());
+            if limit.is_some_and(|limit| limit < STREAM_LIMIT_MIN) {
+                return Err(Status::unimplemented("the stream would block unary calls"));
+            }
+            self.update(|state| state.support = Support::Confirmed);
+            self.stream.release();
+        }
+        Ok(())
+    }
+
+    /// Half-closes the stream when it is idle or old. Returns when the stream should be cancelled.
+    async fn limit_lifetime(&self) {
+        let expiry = Instant::now() + AGE_MAX;
+        sleep(HEADERS_WAIT).await;
+        if self.stream.is_held() {
+            self.update(|state| state.support = Support::Doubtful);
+            self.stream.return_queued();
+        }
+
+        while !self.stream.is_half_closed() {
+            let now = Instant::now();
+            let end = expiry.min(self.stream.idle_since().unwrap_or(now) + IDLE_MAX);
+            if end <= now {
+                break;
+            }
+            sleep_until(end).await;
+        }
+        if self.stream.is_held() {
+            // After a half-close, even a proxy that buffers requests would send response headers.
+            return;
+        }
+
+        self.stream.half_close();
+        // The first delay lets the node end the stream normally.
+        sleep(IDLE_MAX).await;
+        while self.stream.is_awaited() {
+            sleep(IDLE_MAX).await;
         }
     }
-    Err(Status::unavailable("the pipeline ended without the call's result"))
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        if let Some(connection) = self.connection.upgrade() {
+            change(&mut connection.pipeline.0.lock());
+        }
+    }
 }
 
-fn reply_of(outcome: Option<Outcome>) -> Reply {
-    match outcome {
-        Some(Outcome::Response(response)) => Ok(Some(response)),
-        Some(Outcome::Declined(_)) => Ok(None),
-        Some(Outcome::Status(status)) => {
-            let details = status.encode_to_vec().into();
-            Err(Status::with_details(status.code.into(), status.message, details))
-        }
-        None => Err(Status::internal("a pipelined call has an unknown kind of result")),
-    }
+fn is_grpc(headers: &MetadataMap) -> bool {
+    headers.get("content-type").is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// True if a proxy or a broken connection can produce `code` after calls have started.

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tonic::metadata::AsciiMetadataValue;
 use xxhash_rust::xxh64::xxh64;
 
 use super::peer::Peer;
@@ -16,7 +15,6 @@ const MEMBERS_MAX: usize = 64;
 /// A validated ring.
 pub(super) struct Ring {
     pub(super) layout: GetRingResponse,
-    pub(super) epoch: AsciiMetadataValue,
     /// The nodes that calls may be routed to, by their index in `layout.nodes`.
     pub(super) members: HashMap<u32, Arc<Peer>>,
 }
@@ -50,7 +48,7 @@ impl Ring {
                 members.extend(peer_at(&node.address).map(|peer| (index, peer)));
             }
         }
-        Some(Self { epoch: layout.epoch.into(), layout, members })
+        Some(Self { layout, members })
     }
 
     pub(super) fn shard(&self, key: &str) -> &RingShard {

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom as _;
 use tokio::time::Instant;
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::metadata::MetadataMap;
 
 use super::Client;
 use super::peer::Peer;
@@ -56,7 +56,7 @@ struct State {
 pub(super) struct Plan<'a> {
     pub(super) follower: Option<Arc<Peer>>,
     pub(super) leader: Option<Arc<Peer>>,
-    pub(super) epoch: Option<AsciiMetadataValue>,
+    pub(super) epoch: Option<u64>,
     /// The counter that includes this call, if it is a write.
     writes_in_flight: Option<&'a AtomicUsize>,
 }
@@ -91,12 +91,13 @@ impl Router {
         }
         let Some(ring) = self.ring(client) else { return plan };
         let shard = ring.shard(route.key);
-        plan.epoch = Some(ring.epoch.clone());
+        plan.epoch = Some(ring.layout.epoch);
         plan.leader = shard.leader.and_then(|index| ring.healthy(index)).cloned();
         if route.replicas == Replicas::Any || (is_busy && ring.layout.shards == 1) {
             let up = shard.replicas.iter().filter(|index| ring.layout.nodes[**index as usize].up);
             let healthy = up.filter_map(|&index| Some((index, ring.healthy(index)?)));
-            let gathering = healthy.clone().find(|(_, peer)| peer.is_gathering());
+            let gathering =
+                healthy.clone().find(|(_, peer)| peer.is_gathering.load(Ordering::Relaxed));
             let chosen = gathering.or_else(|| healthy.choose(&mut rand::rng()));
             let follower = chosen.filter(|(index, _)| Some(*index) != shard.leader);
             plan.follower = follower.map(|(_, peer)| Arc::clone(peer));
@@ -114,6 +115,7 @@ impl Router {
             state.not_before = now + RING_AGE_MAX;
             tokio::spawn(refresh(Client {
                 deadline: None,
+                hook: None,
                 ..client.with_timeout(Client::TIMEOUT)
             }));
         }
@@ -131,11 +133,18 @@ impl Router {
     }
 
     /// Requests a refresh if the headers or trailers of a response have another epoch.
-    pub(super) fn check_epoch(&self, metadata: &MetadataMap) {
-        if let Some(epoch) = metadata.get(EPOCH_HEADER) {
-            let mut state = self.state.lock();
-            state.is_suspect |= state.ring.as_ref().is_some_and(|ring| ring.epoch != *epoch);
+    pub(super) fn check_headers(&self, metadata: &MetadataMap) {
+        if let Some(epoch) =
+            metadata.get(EPOCH_HEADER).and_then(|it| it.to_str().ok()?.parse().ok())
+        {
+            self.check_epoch(epoch);
         }
+    }
+
+    /// Requests a refresh if a node has another epoch.
+    pub(super) fn check_epoch(&self, epoch: u64) {
+        let mut state = self.state.lock();
+        state.is_suspect |= state.ring.as_ref().is_some_and(|ring| ring.layout.epoch != epoch);
     }
 
     /// Stops routing to `peer` until it passes the health check of a later refresh.

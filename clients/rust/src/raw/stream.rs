@@ -7,13 +7,14 @@ use super::call::{CallPolicy, Target};
 use super::peer::Slot;
 use super::{Channel, Client, Failure};
 use crate::Endpoint;
+use crate::proto::Method;
 
 /// The responses of a streaming call. Dropping the stream cancels the call.
 pub(crate) struct Stream<T> {
     responses: Streaming<T>,
     client: Client,
     pub(super) target: Target,
-    slot: Slot,
+    pub(super) slot: Slot,
 }
 
 impl Client {
@@ -26,7 +27,7 @@ impl Client {
         method: C,
     ) -> Result<Stream<T>, Failure>
     where
-        M: Message + Clone,
+        M: Method + Message + Clone,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<Streaming<T>>, Status>> + Send,
     {

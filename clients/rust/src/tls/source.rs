@@ -17,11 +17,18 @@ const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 /// The origin of a client's security configuration.
 pub(crate) enum SecuritySource {
     Fixed(Option<Arc<CallerSecurity>>),
-    Directory(Arc<Mutex<Directory>>),
+    Directory(Arc<SharedDirectory>),
+}
+
+pub(crate) struct SharedDirectory {
+    directory: Arc<Mutex<Directory>>,
+    /// A copy of the directory's `security` and `read_at`. Calls between two reloads use it, because
+    /// they would queue up at the fair lock of the directory.
+    latest: parking_lot::Mutex<(Arc<CallerSecurity>, Instant)>,
 }
 
 /// The last valid content of a security directory.
-pub(crate) struct Directory {
+struct Directory {
     files: CommonFiles,
     /// A token that replaces the directory's credential.
     token: Option<String>,
@@ -39,7 +46,7 @@ impl SecuritySource {
         let security = Arc::new(CallerSecurity::parse(&files)?);
         let directory =
             Directory { files, token, security: Arc::clone(&security), read_at: Instant::now() };
-        Ok((Self::Directory(Arc::new(Mutex::new(directory))), security))
+        Ok((Self::of_directory(directory), security))
     }
 
     /// Starts with `security`, and reloads the directory from which it was read, if any.
@@ -51,15 +58,36 @@ impl SecuritySource {
             security,
             read_at: loaded.read_at,
         };
-        Self::Directory(Arc::new(Mutex::new(directory)))
+        Self::of_directory(directory)
+    }
+
+    fn of_directory(directory: Directory) -> Self {
+        let latest = (Arc::clone(&directory.security), directory.read_at).into();
+        Self::Directory(Arc::new(SharedDirectory { directory: Arc::new(directory.into()), latest }))
+    }
+
+    /// True if [`Self::current`] would return `security` without a reload.
+    pub(crate) fn is_current(&self, security: Option<&Arc<CallerSecurity>>) -> bool {
+        let security = security.map(Arc::as_ptr);
+        match self {
+            Self::Fixed(own) => security == own.as_ref().map(Arc::as_ptr),
+            Self::Directory(shared) => {
+                let (own, read_at) = {
+                    let latest = shared.latest.lock();
+                    (Arc::as_ptr(&latest.0), latest.1)
+                };
+                security == Some(own) && read_at.elapsed() < RELOAD_INTERVAL
+            }
+        }
     }
 
     /// Returns the current configuration, which is the same `Arc` until the files change.
     pub(crate) async fn current(&self) -> Option<Arc<CallerSecurity>> {
-        let mut directory = match self {
+        let shared = match self {
             Self::Fixed(security) => return security.clone(),
-            Self::Directory(directory) => Arc::clone(directory).lock_owned().await,
+            Self::Directory(shared) => Arc::clone(shared),
         };
+        let mut directory = Arc::clone(&shared.directory).lock_owned().await;
         let last = Arc::clone(&directory.security);
         if directory.read_at.elapsed() < RELOAD_INTERVAL {
             return Some(last);
@@ -68,6 +96,7 @@ impl SecuritySource {
         let reloaded = tokio::task::spawn_blocking(move || {
             directory.reload();
             directory.read_at = Instant::now();
+            *shared.latest.lock() = (Arc::clone(&directory.security), directory.read_at);
             Arc::clone(&directory.security)
         });
         Some(reloaded.await.unwrap_or(last))

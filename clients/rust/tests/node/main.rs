@@ -4,6 +4,7 @@ mod cache;
 mod calls;
 mod certificates;
 mod frozen;
+mod hook;
 mod key_history;
 mod locks;
 mod mistakes;
@@ -14,6 +15,7 @@ mod round_trip;
 mod streams;
 mod test_server;
 mod transact;
+mod transport;
 mod updates;
 
 use std::fmt::Debug;

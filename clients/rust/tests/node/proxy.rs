@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use kvstore_client::Client;
 use tokio::io::{copy, copy_bidirectional, sink};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::node;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Mode {
     Forward,
+    /// Forwards after this time.
+    Delay(Duration),
     /// Forwards requests, but discards responses.
     DropResponses,
     /// Accepts connections and keeps them open, but forwards nothing, like a stopped process.
@@ -27,6 +30,7 @@ pub(crate) struct Proxy {
     pub(crate) endpoint: String,
     mode: watch::Sender<Mode>,
     connections: Arc<AtomicUsize>,
+    forget: Arc<Notify>,
 }
 
 impl Proxy {
@@ -35,15 +39,16 @@ impl Proxy {
         let endpoint = listener.local_addr().expect("an address").to_string();
         let (mode, modes) = watch::channel(Mode::Forward);
         let connections = Arc::new(AtomicUsize::new(0));
-        let accepted = connections.clone();
+        let forget = Arc::new(Notify::new());
+        let (accepted, forgotten) = (connections.clone(), forget.clone());
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 accepted.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(relay(client, modes.clone()));
+                tokio::spawn(relay(client, modes.clone(), forgotten.clone()));
             }
         });
         let client = Client::builder().endpoints([&endpoint]).routing(false).timeout(node::TIMEOUT);
-        Self { client: client.build().expect("a client"), endpoint, mode, connections }
+        Self { client: client.build().expect("a client"), endpoint, mode, connections, forget }
     }
 
     /// Sets the mode. `Forward` and `Reject` close the open connections.
@@ -51,20 +56,34 @@ impl Proxy {
         self.mode.send_replace(mode);
     }
 
+    /// Freezes the open connections for good, like a gateway that has lost their state.
+    pub(crate) fn forget_connections(&self) {
+        self.forget.notify_waiters();
+    }
+
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
     }
 }
 
-async fn relay(mut client: TcpStream, mut modes: watch::Receiver<Mode>) -> std::io::Result<()> {
+async fn relay(
+    mut client: TcpStream,
+    mut modes: watch::Receiver<Mode>,
+    forget: Arc<Notify>,
+) -> std::io::Result<()> {
     let address = node::endpoint();
     let mut node = TcpStream::connect(address.strip_prefix("http://").expect("no TLS")).await?;
     client.set_nodelay(true)?;
     node.set_nodelay(true)?;
-    if *modes.borrow_and_update() == Mode::Forward {
+    let mode = *modes.borrow_and_update();
+    if let Mode::Delay(delay) = mode {
+        tokio::time::sleep(delay).await;
+    }
+    if matches!(mode, Mode::Forward | Mode::Delay(_)) {
         tokio::select! {
             biased;
             _ = modes.changed() => {}
+            () = forget.notified() => std::future::pending().await,
             _ = copy_bidirectional(&mut client, &mut node) => {}
         }
     }

@@ -59,6 +59,8 @@ pub(super) struct State {
     pub(super) is_unhealthy: bool,
     pub(super) stream_limit: Option<u32>,
     pub(super) connections: usize,
+    /// The `Multiplex` RPCs that wait for the test. With `None`, that RPC is unimplemented.
+    pub(super) streams: Option<Vec<(RecvStream, SendResponse<Bytes>)>>,
 }
 
 pub(super) struct FakeNode {
@@ -75,6 +77,12 @@ pub(super) fn reserve_port() -> (TcpSocket, Endpoint) {
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let address = socket.local_addr().expect("it is bound");
     (socket, format!("http://{address}").parse().expect("an endpoint"))
+}
+
+/// Adds gRPC's length prefix to an encoded message.
+pub(super) fn frame(message: &[u8]) -> Bytes {
+    let length = u32::try_from(message.len()).expect("a small message").to_be_bytes();
+    [&[0][..], &length, message].concat().into()
 }
 
 impl FakeNode {
@@ -95,6 +103,17 @@ impl FakeNode {
     /// Returns the calls of `method` since the last time that they were taken.
     pub(super) fn take(&self, method: &str) -> Vec<Call> {
         self.state.lock().calls.extract_if(.., |call| call.method == method).collect()
+    }
+
+    /// Waits for the next `Multiplex` RPC.
+    pub(super) async fn next_stream(&self) -> (RecvStream, SendResponse<Bytes>) {
+        let mut next = None;
+        super::eventually("a stream opens", async || {
+            next = self.state.lock().streams.as_mut().and_then(Vec::pop);
+            next.is_some()
+        })
+        .await;
+        next.expect("it has opened")
     }
 
     pub(super) fn connections(&self) -> usize {
@@ -154,6 +173,16 @@ impl FakeNode {
         mut responder: SendResponse<Bytes>,
     ) -> Option<()> {
         let (head, mut body) = request.into_parts();
+        if head.uri.path().ends_with("/Multiplex") {
+            if let Some(streams) = &mut self.state.lock().streams {
+                streams.push((body, responder));
+                return Some(());
+            }
+            return responder
+                .send_response(Status::unimplemented("").into_http(), true)
+                .ok()
+                .map(drop);
+        }
         let message = body.data().await?.ok()?.slice(5..);
         while let Some(Ok(_)) = body.data().await {}
         let method = head.uri.path().rsplit('/').next()?;
@@ -209,8 +238,7 @@ impl FakeNode {
             head = head.header("kvstore-lock-ttl", ttl);
         }
         let mut stream = responder.send_response(head.body(()).ok()?, false).ok()?;
-        let length = u32::try_from(message.len()).ok()?.to_be_bytes();
-        stream.send_data([&[0][..], &length, message].concat().into(), false).ok()?;
+        stream.send_data(frame(message), false).ok()?;
         if stays_open {
             return poll_fn(|context| stream.poll_reset(context)).await.ok().map(drop);
         }

@@ -4,6 +4,7 @@ mod fake;
 mod history;
 mod indexes;
 mod locks;
+mod pipelining;
 mod retries;
 mod routing;
 mod security;
