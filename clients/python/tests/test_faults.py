@@ -210,7 +210,7 @@ def test_calls_and_deadlines_work_under_a_faked_clock(
     open_client: Open, relay: Relay, key: str, fake: Any, date: str
 ) -> None:
     with fake(date):
-        client = open_client(relay.endpoint)
+        client = open_client(relay.endpoint, route=False)
         version = client.put(key, 1)
         assert client.get(key).version == version
         assert [entry.key for entry in client.scan(prefix=key)] == [key]
