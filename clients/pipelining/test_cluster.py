@@ -1,4 +1,4 @@
-"""Pipelining against real nodes: linearizability during leader kills, and the conformance suite."""
+"""Pipelining against real nodes: linearizability during faults and late duplicates, and the conformance suite."""
 
 import itertools
 import os
@@ -11,30 +11,37 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
-from tests.system.harness import cluster, serve_command, wait_ready, wait_until
+from tests.system.harness import cluster, run, serve_command, wait_ready, wait_until
 
 from caller import CLIENTS, LANGUAGE, LONG_TIMEOUT_MS, Call, caller, environment
+from duplicates import RecordingProxy, Replayer
 from linearizability import violation
 
 KVSTORE = os.environ["KVSTORE"]
-KILLS = 3
-#: The number of calls that must complete before and after each kill.
+#: The number of calls that must complete before, during and after each fault.
 CALLS_PER_PHASE = 1_000
 BURSTS_IN_FLIGHT = 4
+DUPLICATES_PER_PHASE = 20
+SHARDS = 4
+
+
+def port(node, variant):
+    return node.http_port if variant == "grpc-web" else node.peer_port
 
 
 def endpoints(nodes, variant):
-    return ",".join(f"http://{it.host}:{it.http_port if variant == 'grpc-web' else it.peer_port}" for it in nodes)
+    return ",".join(f"http://{it.host}:{port(it, variant)}" for it in nodes)
 
 
 def leader(nodes):
+    """Waits until one of `nodes` leads the first shard."""
+
     def find():
         ring = nodes[0].query("/api/v1/ring")
         index = ring["placements"][0].get("leader") if ring else None
         return [node for node in nodes if index is not None and node.name == ring["nodes"][index]["id"]]
 
-    wait_until("the shard has a leader", find)
-    return (find() or nodes)[0]
+    return wait_until("the shard has a leader", find)[0]
 
 
 def random_call(generator, values, can_cancel):
@@ -47,10 +54,11 @@ def random_call(generator, values, can_cancel):
 
 @pytest.mark.parametrize("mode", ["on", "off"])
 @pytest.mark.parametrize("variant", LANGUAGE.variants)
-def test_calls_are_linearizable_and_survive_leader_kills(variant, mode):
+def test_calls_are_linearizable_during_faults_and_late_duplicates(variant, mode):
     seed = int(os.environ.get("PIPELINING_SEED", random.randrange(1 << 32)))
     print(f"PIPELINING_SEED={seed}")
     history, values, stopped = [], itertools.count(1), threading.Event()
+    pipelined = []
 
     def load(client, generator):
         while not stopped.is_set():
@@ -62,32 +70,71 @@ def test_calls_are_linearizable_and_survive_leader_kills(variant, mode):
         goal = len(history) + CALLS_PER_PHASE
         wait_until("calls complete", lambda: len(history) >= goal or any(it.done() for it in loads), interval=0.02)
 
+    def kill(victim, survivors, duplicates):
+        pipelined.append(victim.metric("kvstore_pipelined_calls_total"))
+        assert victim.stop(signal.SIGKILL) == -signal.SIGKILL
+        replayer.replay(duplicates, survivors[0])
+        progress()
+        victim.start(serve_command(KVSTORE, victim, nodes), stack)
+        wait_ready(nodes)
+
+    def freeze(victim, survivors, duplicates):
+        with victim.frozen():
+            replayer.replay(duplicates, survivors[0])
+            leader(survivors)
+            # A gRPC-Web client does not hedge, so its calls wait for the frozen node.
+            if variant != "grpc-web":
+                progress()
+
+    def reshard(_victim, survivors, duplicates):
+        before = len(history)
+        command = (KVSTORE, "cluster", "split", f"--shards={SHARDS}", "--yes", f"--endpoint={survivors[0].grpc_url}")
+        split = pool.submit(run, *command)
+        wait_until("the split ends", lambda: replayer.replay(duplicates, survivors[0]) or split.done())
+        split.result()
+        wait_until("the ring changes", lambda: len(nodes[0].query("/api/v1/ring").get("placements", ())) == SHARDS)
+        assert len(history) > before
+
     with cluster(KVSTORE, 3) as nodes, ExitStack() as stack:
-        client = stack.enter_context(caller(endpoints(nodes, variant), mode, variant))
-        pool = stack.enter_context(ThreadPoolExecutor(BURSTS_IN_FLIGHT))
+        proxy = RecordingProxy([port(node, variant) for node in nodes])
+        replayer = Replayer(proxy, random.Random(seed))
+        stack.enter_context(proxy.serving())
+        client = stack.enter_context(caller(proxy.endpoints, mode, variant))
+        pool = stack.enter_context(ThreadPoolExecutor(BURSTS_IN_FLIGHT + 1))
         stack.callback(stopped.set)
         loads = [pool.submit(load, client, random.Random(seed + it)) for it in range(BURSTS_IN_FLIGHT)]
 
-        pipelined = 0.0
-        for _ in range(KILLS):
-            progress()
+        progress()
+        for fault in (kill, freeze, kill, reshard, kill):
             victim = leader(nodes)
-            pipelined += victim.metric("kvstore_pipelined_calls_total")
-            victim.stop(signal.SIGKILL)
+            # These puts precede the fault, so their results must outlast it.
+            duplicates = replayer.choose(history, DUPLICATES_PER_PHASE)
+            fault(victim, [node for node in nodes if node is not victim], duplicates)
+            replayer.replay(duplicates, victim)
             progress()
-            victim.start(serve_command(KVSTORE, victim, nodes), stack)
-            wait_ready(nodes)
 
         stopped.set()
         for each in loads:
             each.result()
-        pipelined += sum(node.metric("kvstore_pipelined_calls_total") for node in nodes)
+        replayer.replay(replayer.choose(history, DUPLICATES_PER_PHASE), nodes[0])
+        final_reads = [Call("get", key) for key in {call.key for call in history}]
+        client.run(final_reads)
+        history.extend(final_reads)
+
+        pipelined += [node.metric("kvstore_pipelined_calls_total") for node in nodes]
+        assert sum(node.metric("kvstore_dedup_hits_total") for node in nodes) > 0
 
     assert violation(history) is None
-    assert (pipelined > 0) == (mode == "on")
+    assert any(pipelined) == (mode == "on")
     patient = [call for call in history if call.timeout_ms == LONG_TIMEOUT_MS and not call.cancel_ms]
     assert [call for call in patient if call.outcome not in ("ok", "missing")] == []
     assert any(call.outcome == "unknown" for call in history), "no write timed out or was cancelled"
+
+    written = [call for call in history if call.method == "put" and call.outcome == "ok"]
+    assert sum(call.value in proxy.puts for call in written) > len(written) / 2, "most puts bypassed the proxy"
+    # Only a stream offers sequenced ids.
+    has_sequences = mode == "on" and variant != "grpc-web"
+    assert set(replayer.outcomes) == ({"original", "superseded"} if has_sequences else {"original"})
 
 
 def test_concurrent_reads_go_to_one_replica_together():
