@@ -1,10 +1,11 @@
-"""Sends the costliest legal form of each write to nodes with 256 MiB, and then kills and restarts the nodes.
+"""Sends the costliest legal form of each write and of streams to nodes with 256 MiB, and then kills and restarts the nodes.
 
-Each request must succeed, or be rejected with the memory limit, and no node may run out of memory. Needs an optimized
+Each request must succeed, or be rejected with a limit, and no node may run out of memory. Needs an optimized
 binary, Linux, and root or a delegated cgroup.
 """
 
 import argparse
+import asyncio
 import base64
 import http.client
 import json
@@ -16,12 +17,13 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing
 from pathlib import Path
 from typing import Any
 
+from tests.system.clients import multiplex
 from tests.system.harness import NETWORK_ERRORS, Failure, Node, free_port, require, run, serve_command, wait_ready, wait_until
 from tests.system.harness.cgroups import create_node_cgroups
 
@@ -31,12 +33,15 @@ TIMEOUT = 240.0
 SAMPLE_INTERVAL = 0.02
 RETRYABLE = (0, 409, 429, 503, 504)
 MEMORY_LIMIT = "bytes of memory for one write"
+# A stream whose writes block for this long has reached the node's backpressure.
+STALL_SECONDS = 3
 
 # Incompressible, so that no block is smaller in memory than its documents.
 LARGE_DOCUMENT = json.dumps({"text": base64.b64encode(random.Random(1).randbytes(780_000)).decode()})
 TAGGED_DOCUMENT = json.dumps({"tags": list(range(60))}, separators=(",", ":"))
 
 ETCD = ("kvstore.etcd.enabled=true",)
+FORWARDED_READS = ("kvstore.raft.follower-reads=false",)
 SHARDED = ("kvstore.hash-ring.split-at-start=true", "kvstore.hash-ring.shards=8", "kvstore.hash-ring.key-group-segments=1")
 
 
@@ -154,6 +159,14 @@ class Cluster:
             return total
 
         return all(count(index) == expected for index in range(len(self.nodes)))
+
+    def follower(self) -> Node:
+        """Returns a node that does not lead the first shard, or the only node."""
+        if len(self.nodes) == 1:
+            return self.nodes[0]
+        ring = self.nodes[0].query("/api/v1/ring")
+        leader = ring["nodes"][ring["placements"][0].get("leader", 0)]["id"]
+        return next(node for node in self.nodes if node.name != leader)
 
     def index_tags(self) -> None:
         self.cli("index", "create", "tags", "--prefix=g", "--fields=each(tags)")
@@ -293,6 +306,100 @@ def delete_many_keys(cluster: Cluster, names: Sequence[str], fitting: int) -> in
     return len(names) - fitting
 
 
+async def idle_streams(cluster: Cluster, channels: Sequence[Any]) -> int:
+    streams = [multiplex.Stream(channel) for channel in channels for _ in range(1_000)]
+    accepted = [stream for stream in streams if await stream.is_accepted()]
+    statuses = {await stream.status() for stream in set(streams) - set(accepted)}
+    require(statuses <= {("RESOURCE_EXHAUSTED", "OVERLOADED")}, f"streams were rejected with {statuses}")
+    print(f"  the node accepted {len(accepted)} of {len(streams)} streams", flush=True)
+
+    require(accepted and await accepted[0].send(multiplex.puts(keys(1))), "no stream is open")
+    require([it for it in await accepted[0].receive() if it.response], "a put failed beside the idle streams")
+    return 1
+
+
+async def unread_responses(cluster: Cluster, channels: Sequence[Any]) -> int:
+    # The node declines larger values on an unordered stream.
+    names = keys(256)
+    cluster.fill(names, json.dumps("x" * 32_000))
+    gets = multiplex.gets(names)
+
+    async def send_until_stalled(stream: multiplex.Stream) -> None:
+        while True:
+            sending = asyncio.create_task(stream.send(gets))
+            await asyncio.wait([sending], timeout=STALL_SECONDS)
+            if not sending.done() or not sending.result():
+                return
+
+    streams = [multiplex.Stream(channel, headers) for channel in channels for headers in ((), multiplex.ORDERED) * 4]
+    await asyncio.gather(*map(send_until_stalled, streams))
+    wait_ready(cluster.nodes)
+    return len(names)
+
+
+async def huge_messages(cluster: Cluster, channels: Sequence[Any]) -> int:
+    # An empty element takes two bytes on the wire, and 24 to over 100 bytes once it is decoded.
+    empty_elements = b"\x0a\x00" * (8 * MIB - 100)
+
+    async def require_rejection(stream: multiplex.Stream, message: bytes) -> str:
+        await stream.send(message)
+        await stream.call.done_writing()
+        results = await stream.receive()
+        require(all(it.declined or it.status.code for it in results), "the node ran a call of a huge message")
+        require(not await stream.receive(), "the node returned results for the empty calls")
+        code, reason = await stream.status()
+        require(results or reason, f"a huge message ended its stream with {code} and no reason")
+        return code
+
+    messages = [empty_elements, *(multiplex.message(method, [empty_elements]) for method in ("BatchGet", "BatchPut"))]
+    for rpc, headers in (("Multiplex", ()), ("Multiplex", multiplex.ORDERED), ("Pipeline", ())):
+        for message in messages:
+            await asyncio.gather(*(require_rejection(multiplex.Stream(it, headers, rpc), message) for it in channels))
+            cluster.require_alive()
+        code = await require_rejection(multiplex.Stream(channels[0], headers, rpc), empty_elements)
+        require(code == "INVALID_ARGUMENT", f"a lone message of empty calls returned {code}")
+    return 0
+
+
+async def large_gets(cluster: Cluster, channels: Sequence[Any]) -> int:
+    names = keys(32)
+    cluster.fill(names, LARGE_DOCUMENT)
+    follower, served = cluster.follower(), 0
+
+    async def read_all(stream: multiplex.Stream, count: int) -> None:
+        nonlocal served
+        await stream.send(multiplex.gets((names * 8)[:count]))
+        await stream.call.done_writing()
+        while results := await stream.receive():
+            count -= len(results)
+            served += sum(it.declined or len(it.response) > len(LARGE_DOCUMENT) for it in results)
+        code, reason = await stream.status()
+        require(count == 0 or reason == "OVERLOADED", f"{count} gets have no result, and the stream ended with {code}")
+
+    kinds = (("Multiplex", (), 256), ("Pipeline", (), 256), ("Multiplex", multiplex.ORDERED, 32))
+    reads = asyncio.gather(*(read_all(multiplex.Stream(it, headers, rpc), count) for it in channels for rpc, headers, count in kinds))
+    # A starved follower lags and fetches values from the leader, whose responses then arrive together.
+    while not (await asyncio.wait([reads], timeout=0.1))[0]:
+        with follower.frozen():
+            await asyncio.sleep(0.2)
+
+    cluster.require_alive()
+    reads.result()
+    require(served, "every get failed")
+    return len(names)
+
+
+def with_channels(scenario: Callable[[Cluster, Sequence[Any]], Awaitable[int]]) -> Callable[[Cluster], int]:
+    """Gives a scenario eight connections to a follower."""
+
+    async def connect_and_run(cluster: Cluster) -> int:
+        port = cluster.follower().peer_port
+        async with AsyncExitStack() as stack, asyncio.timeout(TIMEOUT):
+            return await scenario(cluster, [await stack.enter_async_context(multiplex.connect(port)) for _ in range(8)])
+
+    return lambda cluster: asyncio.run(connect_and_run(cluster))
+
+
 SCENARIOS: dict[str, tuple[Sequence[str], Callable[[Cluster], int]]] = {
     "index": ((), indexed_batch),
     "shards": (SHARDED, indexed_batches_at_once),
@@ -303,6 +410,11 @@ SCENARIOS: dict[str, tuple[Sequence[str], Callable[[Cluster], int]]] = {
     "etcd-values": (ETCD, etcd_large_values),
     "etcd-keys": (ETCD, lambda cluster: delete_many_keys(cluster, keys(230_000), 170_000)),
     "etcd-long-keys": (ETCD, lambda cluster: delete_many_keys(cluster, keys(6_050, 4_096), 5_500)),
+    "stream-idle": ((), with_channels(idle_streams)),
+    "stream-unread": ((), with_channels(unread_responses)),
+    "stream-huge-messages": ((), with_channels(huge_messages)),
+    "stream-large-gets": ((), with_channels(large_gets)),
+    "stream-forwarded-gets": (FORWARDED_READS, with_channels(large_gets)),
 }
 
 
@@ -339,7 +451,7 @@ def main() -> None:
         try:
             check(name, options.kvstore, options.nodes, options.all_features)
         except (Failure, subprocess.TimeoutExpired, *NETWORK_ERRORS) as error:
-            print(f"{name}: {error}", flush=True)
+            print(f"{name}: {str(error) or repr(error)}", flush=True)
             failed.append(name)
     if failed:
         sys.exit(f"costly-requests: failed: {', '.join(failed)}")
