@@ -91,8 +91,11 @@ final class Connection {
     if (detector.isSuspect()
         && silence.compareAndSet(detector, new SilenceDetector())
         && isReady()) {
-      channel.enterIdle(); // Calls in flight continue on the old connection.
-      generation.incrementAndGet();
+      // `enterIdle` may take effect only after the next call has chosen the old connection.
+      ManagedChannel silent = replaceChannel();
+      if (silent != null) {
+        silent.shutdown(); // Calls in flight continue.
+      }
     }
   }
 
@@ -131,11 +134,19 @@ final class Connection {
   /** Replaces the channel if the certificates changed, and returns the old channel or null. */
   private synchronized ManagedChannel reloadCredentials() {
     ChannelCredentials current = settings.security().credentials();
-    if (closed || current.equals(credentials)) {
+    if (current.equals(credentials)) {
+      return null;
+    }
+    credentials = current;
+    return replaceChannel();
+  }
+
+  /** Returns the old channel, or null if the connection is closed. */
+  private synchronized ManagedChannel replaceChannel() {
+    if (closed) {
       return null;
     }
     ManagedChannel outdated = channel;
-    credentials = current;
     channel = newChannel();
     generation.incrementAndGet();
     replaced.removeIf(ManagedChannel::isTerminated);
