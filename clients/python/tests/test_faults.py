@@ -66,14 +66,16 @@ def test_timed_out_values_are_freed(kind: Any, relay: Relay, key: str, size: int
         kv = kind(relay.endpoint, route=False, timeout=30)
         await call(kv.get, key)
         relay.frozen = True
+        gc.disable()  # Large values are few objects, so they would not trigger a collection.
         tracemalloc.start()
         try:
             await asyncio.gather(*(put(kv) for _ in range(count)))
             async with asyncio.timeout(5):
-                while gc.collect() or tracemalloc.get_traced_memory()[0] > size * count / 4:  # noqa: ASYNC110
+                while tracemalloc.get_traced_memory()[0] > size * count / 4:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
         finally:
             tracemalloc.stop()
+            gc.enable()
 
         relay.frozen = False
         relay.cut()

@@ -37,7 +37,7 @@ from kvstore._streams import Slot, StreamPool
 from kvstore._transact import AsyncTransaction, Runs
 from kvstore._txn import TxnCondition, TxnOperation, TxnResult, txn
 from kvstore._watch import Change, Watching
-from kvstore.errors import VersionMismatch
+from kvstore.errors import KvError, VersionMismatch
 from kvstore.v1.kv_pb2 import Condition, FieldTest
 
 if TYPE_CHECKING:
@@ -618,7 +618,12 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
     async def _run[T](self, operation: Operation[T], timeout: float | None) -> T:
         self._binding.enter()
         seconds = self._timeout if timeout is None else arguments.timeout(timeout)
-        if self._hook is None:
-            return await transport.retry(self._endpoints, operation, seconds, ())
-        with HookScope(self._hook, operation.method) as trace:
-            return await transport.retry(self._endpoints, operation, seconds, trace)
+        try:
+            if self._hook is None:
+                return await transport.retry(self._endpoints, operation, seconds, ())
+            with HookScope(self._hook, operation.method) as trace:
+                return await transport.retry(self._endpoints, operation, seconds, trace)
+        except KvError as error:
+            # The transport's frames refer to the error, and that cycle would keep the value until a garbage collection.
+            error.__traceback__ = None
+            raise

@@ -37,7 +37,7 @@ from kvstore._transact import Runs, Transaction
 from kvstore._transport import Interceptor
 from kvstore._txn import TxnCondition, TxnOperation, TxnResult, txn
 from kvstore._watch import Change, Watching
-from kvstore.errors import VersionMismatch
+from kvstore.errors import KvError, VersionMismatch
 from kvstore.v1.kv_pb2 import Condition, FieldTest
 
 if TYPE_CHECKING:
@@ -604,7 +604,12 @@ class Client(QueryMethods, HistoryMethods):
 
     def _run[T](self, operation: Operation[T], timeout: float | None) -> T:
         seconds = self._timeout if timeout is None else arguments.timeout(timeout)
-        if self._hook is None:
-            return transport.retry(self._endpoints, operation, seconds, ())
-        with HookScope(self._hook, operation.method) as trace:
-            return transport.retry(self._endpoints, operation, seconds, trace)
+        try:
+            if self._hook is None:
+                return transport.retry(self._endpoints, operation, seconds, ())
+            with HookScope(self._hook, operation.method) as trace:
+                return transport.retry(self._endpoints, operation, seconds, trace)
+        except KvError as error:
+            # The transport's frames refer to the error, and that cycle would keep the value until a garbage collection.
+            error.__traceback__ = None
+            raise

@@ -60,8 +60,8 @@ class StreamOwner(Protocol):
     def message_received(self, epoch: int) -> None:
         """Notes a response message, before its results are delivered."""
 
-    def stream_ended(self, stream: Stream, failure: Exception | None, sent: list[Call], unsent: list[Call]) -> None:
-        """Must finish the calls that have no result."""
+    def stream_ended(self, stream: Stream, failure: Exception | None) -> None:
+        """Must `abandon` the stream, and finish its remaining calls."""
 
 
 class Stream:
@@ -218,9 +218,6 @@ class Stream:
             self._sent.clear()
             self.queue.clear()
         return calls
-
-    def _ended(self, failure: Exception | None) -> None:
-        self._owner.stream_ended(self, failure, *self.abandon())
 
 
 def _still_waits(call: Call, now: float) -> bool:

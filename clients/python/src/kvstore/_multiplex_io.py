@@ -54,14 +54,14 @@ class ThreadStream(Stream):
         failure = self._read(rpc, metadata)
         FORKS.left(self)
         self.ended.set()
-        self._ended(failure)
+        self._owner.stream_ended(self, failure)
 
     def _run_unordered(self, rpc: Any, metadata: Any) -> None:
         with FORKS:
             FORKS.half_closes(self)
             failure = self._read(rpc, metadata)
             self.ended.set()
-            self._ended(failure)
+            self._owner.stream_ended(self, failure)
             if FORKS.is_forking:
                 for thread in self._grpc_threads:
                     thread.join(JOIN_SECONDS)
@@ -162,7 +162,7 @@ class LoopStream(Stream):
             self._timer.cancel()
         while self._running:
             self._running.pop().cancel()
-        self._ended(RuntimeError("the stream was cancelled") if task.cancelled() else task.result())
+        self._owner.stream_ended(self, RuntimeError("the stream was cancelled") if task.cancelled() else task.result())
 
     async def _send(self, call: Any) -> None:
         write = _writer(call)

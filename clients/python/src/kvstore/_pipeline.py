@@ -72,6 +72,8 @@ class Pipeline:
 
         headers = router.headers
         with self._lock:
+            if now < self._paused_until:
+                return False
             stream = self._stream
             if stream is not None:
                 self._is_late |= stream.is_late
@@ -109,20 +111,12 @@ class Pipeline:
         if epoch and self._router is not None:
             self._router.heard_epoch(str(epoch))
 
-    def stream_ended(self, stream: Stream, failure: Exception | None, sent: list[Call], unsent: list[Call]) -> None:
+    def stream_ended(self, stream: Stream, failure: Exception | None) -> None:
         """See `StreamOwner`."""
-        reply: Reply = NO_RESULT
-        is_rejected = False
-        if isinstance(failure, grpc.RpcError):
-            error = from_rpc(failure, write=False)
-            is_rejected = bool(error.reason) or not _may_be_transport(failure)
-            reply = None if is_rejected else failure
-            # gRPC reports some rejections by a proxy, such as HTTP 400, with the code of a transport error.
-            is_rejected |= not (stream.has_headers or error.unsent or stream.was_closed)
-        elif failure is not None:
-            is_rejected = stream.awaits_headers and not stream.was_closed
-
+        # The lock keeps a call from finding the stream ended before the pause has begun.
         with self._lock:
+            sent, unsent = stream.abandon()
+            reply, is_rejected = _outcome_of(stream, failure)
             if self._stream is stream:
                 self._stream = None
             self._is_late |= stream.is_late and not self._is_proven
@@ -135,3 +129,15 @@ class Pipeline:
             call.finish(reply)
         for call in unsent:
             call.finish(None)
+
+
+def _outcome_of(stream: Stream, failure: Exception | None) -> tuple[Reply, bool]:
+    """Returns the reply for the sent calls of an ended stream, and whether the stream was rejected."""
+    if not isinstance(failure, grpc.RpcError):
+        return NO_RESULT, failure is not None and stream.awaits_headers and not stream.was_closed
+
+    error = from_rpc(failure, write=False)
+    if error.reason or not _may_be_transport(failure):
+        return None, True
+    # gRPC reports some rejections by a proxy, such as HTTP 400, with the code of a transport error.
+    return failure, not (stream.has_headers or error.unsent or stream.was_closed)

@@ -152,9 +152,10 @@ class SessionStreams[S: Stream]:
         """See `StreamOwner`."""
         self._liveness.responded()
 
-    def stream_ended(self, stream: Stream, failure: Exception | None, sent: list[Call], unsent: list[Call]) -> None:
+    def stream_ended(self, stream: Stream, failure: Exception | None) -> None:
         """See `StreamOwner`."""
         with self.lock:
+            sent, unsent = stream.abandon()
             self._slot.release()
             self._may_move &= not (sent or unsent)
             if self._move():

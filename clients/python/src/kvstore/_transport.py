@@ -126,6 +126,9 @@ def _send_unary(router: ThreadRouter, attempt: ThreadAttempt) -> None:
             timeout = grpc_timeout(attempt.deadline - monotonic())
             answer, call = method(attempt.operation.request, timeout=timeout, metadata=router.metadata(attempt.trace))
             reply = answer, call.initial_metadata()
+    except grpc.RpcError as failure:
+        # The traceback refers to the attempt, whose queue may keep the failure.
+        attempt.finish(failure.with_traceback(None))
     except BaseException as failure:
         attempt.finish(failure)
     else:
