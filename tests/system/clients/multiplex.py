@@ -3,7 +3,6 @@
 Importing this module restarts the program in the Python client's test environment, which has gRPC.
 """
 
-import asyncio
 import os
 import sys
 from collections.abc import Sequence
@@ -57,9 +56,13 @@ class Stream:
         return "kvstore-sequences" in await self.call.initial_metadata()
 
     async def send(self, encoded: bytes) -> bool:
+        # The public `write` replaces the node's status with INTERNAL if the stream ends during the write.
+        await self.call._metadata_sent.wait()
+        if self.call.done():
+            return False
         try:
-            await self.call.write(encoded)
-        except grpc.RpcError, asyncio.InvalidStateError:
+            await self.call._cython_call.send_serialized_message(encoded)
+        except grpc.aio.InternalError:
             return False
         return True
 
