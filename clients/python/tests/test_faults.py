@@ -20,7 +20,7 @@ from test_connections import PEM
 from test_frozen import call
 from test_security import secured
 
-from kvstore import AsyncClient, Client, DeadlineExceeded, KvError, OutcomeUnknown
+from kvstore import AsyncClient, Client, DeadlineExceeded, KvError, OutcomeUnknown, Unavailable
 from kvstore.v1 import kv_pb2
 
 Open = Callable[..., Any]
@@ -58,7 +58,8 @@ def test_oversized_put_fails_alone(kind: Any, endpoints: str, key: str) -> None:
 @pytest.mark.parametrize(("size", "count"), [(15_000, 600), (900_000, 30)], ids=["stream", "unary"])
 def test_timed_out_values_are_freed(kind: Any, relay: Relay, key: str, size: int, count: int) -> None:
     async def put(kv: Any) -> None:
-        with pytest.raises(OutcomeUnknown):
+        # If the puts take long, the client replaces the silent connection, and later puts find none.
+        with pytest.raises((OutcomeUnknown, Unavailable)):
             await call(kv.put_raw, key, bytes(size), timeout=0.1)
 
     async def scenario() -> None:
