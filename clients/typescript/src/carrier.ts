@@ -26,6 +26,8 @@ export interface Rpc {
   cancel(): void;
   /** Reports that a call has timed out or was cancelled, which may mean that the connection is dead. */
   abandoned(): void;
+  /** Sets whether the RPC keeps the process running. */
+  hold(isHeld: boolean): void;
 }
 
 export interface RpcListener {
@@ -73,6 +75,8 @@ class PipelineRpc implements Rpc {
   }
 
   abandoned(): void {}
+
+  hold(): void {}
 
   async #run(message: Uint8Array): Promise<void> {
     const request = fromBinary(PipelineRequestSchema, message);

@@ -32,6 +32,7 @@ class MultiplexRpc implements Rpc {
   #session: Session | undefined;
   #stream: ClientHttp2Stream | undefined;
   #hasEnded = false;
+  #isHeld = false;
 
   constructor(
     private readonly connection: Connection,
@@ -61,6 +62,7 @@ class MultiplexRpc implements Rpc {
 
   cancel(): void {
     this.#hasEnded = true;
+    this.hold(false);
     if (this.#stream !== undefined) {
       cancelStream(this.#stream);
     }
@@ -68,6 +70,11 @@ class MultiplexRpc implements Rpc {
 
   abandoned(): void {
     this.#session?.abandoned();
+  }
+
+  hold(isHeld: boolean): void {
+    this.#session?.hold(Number(isHeld) - Number(this.#isHeld));
+    this.#isHeld = isHeld;
   }
 
   async #open(): Promise<void> {

@@ -12,7 +12,7 @@ import { CODECS, isLarge, writeCall, type Codec } from "./codec.js";
 import { failureOf, mayBeTransport } from "./errors.js";
 import { Writer } from "./protobuf.js";
 import { onAbort } from "./signals.js";
-import { time, type Timer } from "./time.js";
+import { backgroundTimeout, time, type Timer } from "./time.js";
 
 /** The header that carries the client's ring epoch in requests, and the server's epoch in responses if it differs. */
 export const EPOCH_HEADER = "kvstore-epoch";
@@ -55,7 +55,7 @@ export class Pipeline implements StreamOwner {
   #lastCallAt = 0;
   #isFlushDue = false;
   #isClosed = false;
-  /** The number of calls in the queue and the streams. The timer keeps the process running only while there are any. */
+  /** The number of calls in the queue and the streams. The streams keep the process running only while there are any. */
   #pending = 0;
   #timer: Timer | undefined;
   #timerAt = Infinity;
@@ -103,7 +103,7 @@ export class Pipeline implements StreamOwner {
       this.#lastCallAt = now;
       this.#wakeAt(call.deadline, now);
       if (this.#pending++ === 0) {
-        this.#timer?.ref?.();
+        this.#hold(true);
       }
       this.flushSoon();
     });
@@ -111,7 +111,13 @@ export class Pipeline implements StreamOwner {
 
   callLeft(): void {
     if (--this.#pending === 0) {
-      this.#timer?.unref?.();
+      this.#hold(false);
+    }
+  }
+
+  #hold(isHeld: boolean): void {
+    for (const { rpc } of this.#streams) {
+      rpc.hold(isHeld);
     }
   }
 
@@ -188,6 +194,7 @@ export class Pipeline implements StreamOwner {
     }
     if (this.#current === undefined) {
       this.#current = new CallStream(this, this.carrier, now);
+      this.#current.rpc.hold(this.#pending > 0);
       this.#streams.add(this.#current);
       this.#wakeAt(now + Math.min(HEADERS_WAIT_MS, IDLE_MS), now);
     }
@@ -260,10 +267,7 @@ export class Pipeline implements StreamOwner {
     if (at < this.#timerAt) {
       time.clearTimeout(this.#timer);
       this.#timerAt = at;
-      this.#timer = time.setTimeout(this.#tick, millisecondsUntil(at, now));
-      if (this.#pending === 0) {
-        this.#timer.unref?.();
-      }
+      this.#timer = backgroundTimeout(this.#tick, millisecondsUntil(at, now));
     }
   }
 

@@ -30,9 +30,9 @@ export interface SessionSettings {
 export class Session {
   readonly #session: ClientHttp2Session;
   readonly #connected: Promise<void>;
-  /** The number of streams that are open or being opened, and of those among them that keep the process running. */
+  /** The number of streams that are open or being opened. */
   #streams = 0;
-  #foregroundStreams = 0;
+  #holds = 0;
   /** Uses the wall clock, because the monotonic clock stands still while a machine sleeps. */
   #heardAt = time.wall();
   #isRetired = false;
@@ -95,6 +95,19 @@ export class Session {
     }
   }
 
+  /** Changes the number of reasons to keep the process running. */
+  hold(change: number): void {
+    this.#holds += change;
+    if (this.socket.destroyed) {
+      return; // `ref` would add a listener for the socket's next connection.
+    }
+    if (this.#holds > 0) {
+      this.socket.ref();
+    } else {
+      this.socket.unref();
+    }
+  }
+
   /** Records that the node has sent something. */
   readonly heard = (): void => {
     this.#heardAt = time.wall();
@@ -142,13 +155,7 @@ export class Session {
 
   #count(change: 1 | -1, isBackground: boolean): void {
     this.#streams += change;
-    this.#foregroundStreams += isBackground ? 0 : change;
-    if (this.#foregroundStreams > 0) {
-      this.socket.ref();
-    } else {
-      this.socket.unref();
-    }
-
+    this.hold(isBackground ? 0 : change);
     if (this.#isRetired) {
       this.retire();
     }

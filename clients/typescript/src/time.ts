@@ -5,9 +5,8 @@
 const timers = globalThis.process?.getBuiltinModule?.("node:timers") ?? globalThis;
 const stopwatch = globalThis.process?.getBuiltinModule?.("node:perf_hooks").performance ?? performance;
 
-/** The methods exist only in Node. */
+/** The method exists only in Node. */
 export interface Timer {
-  ref?(): unknown;
   unref?(): unknown;
 }
 

@@ -187,7 +187,7 @@ describe("the client in a browser", () => {
         [ENDPOINT, unique("")] as const,
       );
       assert.deepEqual(values, [3, 2, "missing"]);
-      assert.deepEqual(requests.sort(), ["Pipeline", "Pipeline", "Put", "Put"]);
+      assert.deepEqual(requests.sort(), ["Pipeline", "Pipeline", "Put"]);
     }));
 
   test("leaving the loop of a watch aborts its request", () =>

@@ -59,6 +59,19 @@ async function gateway(t: TestContext): Promise<Gateway> {
   };
 }
 
+/**
+ * Stops the wall clock, so that a connection never seems dead, and no new connection can hide a fault. A mock would record
+ * the stack of each call, and thereby keep the calls' values.
+ */
+function keepConnections(t: TestContext): void {
+  const { wall } = time;
+  const now = wall();
+  time.wall = () => now;
+  t.after(() => {
+    time.wall = wall;
+  });
+}
+
 function textOf(bytes: number): string {
   return "x".repeat(bytes);
 }
@@ -88,9 +101,7 @@ test("30 concurrent puts of 900 kB succeed on one connection", async (t) => {
 });
 
 test("30 puts of 900 kB that time out do not break their connection", async (t) => {
-  // With a constant wall clock, the connection never seems dead, so no new connection can hide the damage.
-  const now = time.wall();
-  t.mock.method(time, "wall", () => now);
+  keepConnections(t);
   const relay = await gateway(t);
   using kv = new Client({ endpoints: relay.url, routing: false, ...PATIENT });
   await kv.put("a", 1);
@@ -115,8 +126,7 @@ for (const [name, bytes] of [["pipelined", 3_000], ["unary", 300_000]] as const)
       const { heapUsed, external } = process.memoryUsage();
       return heapUsed + external;
     };
-    const now = time.wall();
-    t.mock.method(time, "wall", () => now);
+    keepConnections(t);
     const relay = await gateway(t);
     using kv = new Client({ endpoints: relay.url, routing: false, ...PATIENT });
     await kv.put("a", 1);
@@ -124,12 +134,13 @@ for (const [name, bytes] of [["pipelined", 3_000], ["unary", 300_000]] as const)
     relay.freeze();
     const before = used();
     // One call keeps waiting, so that the stream and the connection stay open.
-    const patient = kv.put("a", 2);
+    const patient = kv.put("a", 2, { timeoutMs: 120_000 });
     for (let round = 0; round < 8; round++) {
       const puts = Array.from({ length: 6_000_000 / bytes }, () => kv.put("a", textOf(bytes), { timeoutMs: 100 }));
       assert.deepEqual(await kindsOf(puts), new Set(["outcome-unknown"]));
     }
-    assert.ok(used() - before < 16_000_000, `48 MB of values have left ${used() - before} bytes`);
+    // Node frees a stream over several turns of the event loop.
+    await until("less than a third of the 48 MB is left", () => used() - before < 16_000_000);
 
     relay.resume();
     await patient;
