@@ -14,79 +14,91 @@ import type { Connection } from "./connection.js";
 import { frame, FRAME_HEAD_BYTES, readResponse, requestHeaders } from "./framing.js";
 import type { Token } from "./login.js";
 import { EPOCH_HEADER } from "./pipeline.js";
-import { cancelStream } from "./session.js";
+import { cancelStream, type Session } from "./session.js";
 import { onAbort } from "./signals.js";
 import { time } from "./time.js";
 
 /** The length from which the value of a put is encoded directly into its frame. */
 const LARGE_TEXT_LENGTH = 4 << 10;
 
+const NO_HEADERS = new Headers();
+
+type Unary = Parameters<Transport["unary"]>;
+
 /** Returns the function that makes unary calls on a connection. */
 export function unaryCalls(connection: Connection, token: Token | undefined): Transport["unary"] {
-  const trailer = new Headers();
+  const unary = async (...[method, signal, timeoutMs, headers, input]: Unary): Promise<UnaryResponse> => {
+    if (signal?.aborted) {
+      throw ConnectError.from(signal.reason, Code.Canceled);
+    }
 
-  const unary = (...[method, signal, timeoutMs, headers, input]: Parameters<Transport["unary"]>): Promise<UnaryResponse> =>
-    new Promise((resolve, reject) => {
-      if (signal?.aborted) {
-        throw ConnectError.from(signal.reason, Code.Canceled);
-      }
-      const sent = requestHeaders(method, token?.(), ownHeaders(headers));
-      if (timeoutMs !== undefined) {
-        sent["grpc-timeout"] = `${timeoutMs}m`;
-      }
-
-      // `undefined` once the call has ended.
-      let body: Buffer | undefined = encode(method.input, create(method.input, input));
-      let stream: ClientHttp2Stream | undefined;
-      let header = trailer;
-      let message: Message | undefined;
-      const session = connection.session();
-
-      const end = (error: unknown): void => {
-        body = undefined;
-        time.clearTimeout(timer);
-        forgetSignal();
-        if (error === undefined && message !== undefined) {
-          resolve({ stream: false, service: method.parent, method, header, message, trailer });
-          return;
-        }
-        if (stream !== undefined) {
-          cancelStream(stream);
-        }
-        reject(ConnectError.from(error ?? new ConnectError("protocol error: a unary call has no response", Code.Internal), Code.Unavailable));
-      };
-      const abandon = (error: ConnectError): void => {
-        session.abandoned();
-        end(error);
-      };
-      const expire = (): void => abandon(new ConnectError("the operation timed out", Code.DeadlineExceeded));
-      const timer = timeoutMs === undefined ? undefined : time.setTimeout(expire, timeoutMs);
-      const forgetSignal = onAbort(signal, () => abandon(ConnectError.from(signal?.reason, Code.Canceled)));
-
-      const start = (opened: ClientHttp2Stream): void => {
-        stream = opened.on("error", end);
-        if (body === undefined) {
-          cancelStream(stream);
-          return;
-        }
-
-        readResponse(stream, {
-          accepted: (received) => {
-            header = received;
-          },
-          received: (bytes) => {
-            if (message !== undefined) {
-              throw new ConnectError("protocol error: a unary call has several responses", Code.Internal);
-            }
-            message = fromBinary(method.output, unshared(bytes));
-          },
-          ended: end,
-        });
-        stream.end(body);
-      };
-      session.request(sent).then(start).catch(end);
-    });
+    const sent = requestHeaders(method, token?.(), ownHeaders(headers));
+    if (timeoutMs !== undefined) {
+      sent["grpc-timeout"] = `${timeoutMs}m`;
+    }
+    return exchange(connection.session(), method, sent, encode(method.input, create(method.input, input)), timeoutMs, signal);
+  };
   return unary as Transport["unary"];
+}
+
+/** Runs one call. It drops `body` when the call ends, because a blocked socket can keep the stream's listeners alive. */
+function exchange(
+  session: Session,
+  method: Unary[0],
+  sent: OutgoingHttpHeaders,
+  body: Buffer | undefined,
+  timeoutMs: number | undefined,
+  signal: AbortSignal | undefined,
+): Promise<UnaryResponse> {
+  return new Promise((resolve, reject) => {
+    let stream: ClientHttp2Stream | undefined;
+    let header = NO_HEADERS;
+    let message: Message | undefined;
+
+    const end = (error: unknown): void => {
+      body = undefined;
+      time.clearTimeout(timer);
+      forgetSignal();
+      if (error === undefined && message !== undefined) {
+        resolve({ stream: false, service: method.parent, method, header, message, trailer: NO_HEADERS });
+        return;
+      }
+      if (stream !== undefined) {
+        cancelStream(stream);
+      }
+      reject(ConnectError.from(error ?? new ConnectError("protocol error: a unary call has no response", Code.Internal), Code.Unavailable));
+    };
+    const abandon = (error: ConnectError): void => {
+      session.abandoned();
+      end(error);
+    };
+    const expire = (): void => abandon(new ConnectError("the operation timed out", Code.DeadlineExceeded));
+    const timer = timeoutMs === undefined ? undefined : time.setTimeout(expire, timeoutMs);
+    const forgetSignal = onAbort(signal, () => abandon(ConnectError.from(signal?.reason, Code.Canceled)));
+
+    const start = (opened: ClientHttp2Stream): void => {
+      stream = opened.on("error", end);
+      if (body === undefined) {
+        cancelStream(stream);
+        return;
+      }
+
+      readResponse(stream, {
+        accepted: (received) => {
+          header = received;
+        },
+        received: (bytes) => {
+          if (message !== undefined) {
+            throw new ConnectError("protocol error: a unary call has several responses", Code.Internal);
+          }
+          message = fromBinary(method.output, unshared(bytes));
+        },
+        ended: end,
+      });
+      stream.end(body);
+    };
+    session.request(sent).then(start).catch(end);
+  });
 }
 
 /** Validates and normalizes the caller's headers. Most calls have only the epoch, which needs neither. */

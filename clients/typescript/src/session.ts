@@ -8,8 +8,8 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { backgroundTimeout, peerTimeout, time } from "./time.js";
 
 /**
- * Disables Node's limit of 10 MB per session, above which all streams fail with ENHANCE_YOUR_CALM. Node counts unsent
- * request data against that limit, and never subtracts the data of a stream that is reset, so any limit would eventually
+ * Disables Node's limit of 10 MB per session, above which all streams fail with ENHANCE_YOUR_CALM. In some releases, such
+ * as 26.2, unsent request data counts against that limit even after its stream was reset, so any limit would eventually
  * break a session for good. The calls' deadlines bound the memory that is really in use.
  */
 const SESSION_MEGABYTES_MAX = 0xffff_ffff;

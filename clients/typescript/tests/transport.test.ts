@@ -144,6 +144,7 @@ for (const [name, bytes] of [["pipelined", 3_000], ["unary", 300_000]] as const)
 
     relay.resume();
     await patient;
+    assert.equal(relay.connections(), 1, "a ping timeout must not be what frees the memory");
   });
 }
 
