@@ -44,7 +44,6 @@ pub(super) const fn carries(rpc: Rpc) -> bool {
 }
 
 /// Starts the calls of one message.
-#[expect(clippy::unused_async, reason = "all streaming handlers return a future")]
 pub(super) async fn pipeline(
     api: &Api,
     request: Request<PipelineRequest>,
@@ -61,7 +60,6 @@ pub(super) async fn pipeline(
 }
 
 /// Starts the calls of each message as it arrives.
-#[expect(clippy::unused_async, reason = "all streaming handlers return a future")]
 pub(super) async fn multiplex(
     api: &Api,
     request: Request<Streaming<PipelineRequest>>,
@@ -89,11 +87,14 @@ fn run(
     mut decoder: CallDecoder,
     messages: BoxStream<'static, Result<PipelineRequest, Status>>,
 ) -> tonic::Response<ResponseStream<PipelineResponse>> {
-    let node = api.clone();
+    // The metrics describe automatic pipelining, so they omit sessions.
+    let measured = (!decoder.is_ordered).then(|| api.clone());
     let calls = messages.map(move |message| {
         let message = message?;
         check_length(&message).map_err(to_status)?;
-        node.0.metrics.pipelined(message.calls.len());
+        if let Some(api) = &measured {
+            api.0.metrics.pipelined(message.calls.len());
+        }
         Ok::<_, Status>(stream::iter(message.calls.into_iter().map(Ok::<_, Status>)))
     });
     let submissions = calls.try_flatten().map_ok(move |call| decoder.decode(call)).boxed();

@@ -56,6 +56,10 @@ pub(crate) const ORDERED_HEADER: &str = "kvstore-ordered";
 /// only while it can fill up (`grpc::outbox`).
 const MULTIPLEX_BYTES: usize = 96 << 10;
 
+/// Independent `Multiplex` streams may use the clients' memory budget divided by this value. They must
+/// leave memory for sessions and watches, which cannot fall back to unary calls.
+const MULTIPLEX_FRACTION: usize = 4;
+
 /// Memory that a stream of requests, such as a session, may use for buffers: its HTTP/2 receive
 /// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
 const STREAM_BYTES: usize = 384 << 10;
@@ -74,6 +78,8 @@ const RESERVE_BYTES_MIN: usize = 4 << 20;
 pub struct InFlight {
     requests: Arc<Budget>,
     memory: Arc<Budget>,
+    /// The part of `memory` that independent `Multiplex` streams use.
+    call_streams: Arc<Budget>,
     monitoring: Arc<Budget>,
     administration: Arc<Budget>,
     /// A placeholder connection for requests without a network connection, such as in-process
@@ -101,6 +107,11 @@ impl InFlight {
         Self {
             requests: Budget::new("kvstore.limits.in-flight-requests", "requests", requests_max),
             memory: Budget::new("kvstore.limits.in-flight-size", "bytes", bytes_max),
+            call_streams: Budget::new(
+                "the call streams' part of kvstore.limits.in-flight-size",
+                "bytes",
+                bytes_max / MULTIPLEX_FRACTION,
+            ),
             monitoring: Budget::new("the reserve for monitoring", "bytes", reserve),
             administration: Budget::new("the reserve for administration", "bytes", reserve),
             in_process: ClientConnection::new(ClientId::IN_PROCESS, None),
@@ -145,9 +156,7 @@ impl InFlight {
         let fixed = CALL_BYTES + head_bytes(request).saturating_sub(COVERED_BYTES);
         let (fixed, share) = match request.uri().path() {
             _ if class == BudgetClass::EtcdStream => (fixed + ETCD_STREAM_BYTES, Share::Half),
-            MULTIPLEX if !request.headers().contains_key(ORDERED_HEADER) => {
-                (fixed + MULTIPLEX_BYTES, Share::Half)
-            }
+            _ if is_call_stream(request) => (fixed + MULTIPLEX_BYTES, Share::Half),
             path if streams_requests(path) => (fixed + STREAM_BYTES, Share::Half),
             _ => (fixed, Share::ThreeQuarters),
         };
@@ -170,13 +179,29 @@ impl InFlight {
                 })?
             }
         };
-        Ok(AdmittedCall { _slot: slot, memory, connection })
+        let calls = self.call_admission(request, &memory)?;
+        Ok(AdmittedCall { _slot: slot, memory, connection, calls })
     }
 
-    /// Returns what the calls of the pipeline request `admitted` are admitted with.
-    fn call_admission(&self, admitted: &AdmittedCall) -> Option<CallAdmission> {
-        let requests = self.requests.account(admitted.memory.account()?.client());
-        Some(CallAdmission { requests, arrived: Instant::now() })
+    /// Returns what the calls of `request` are admitted with, if it carries independent calls.
+    fn call_admission<B>(
+        &self,
+        request: &Request<B>,
+        memory: &CallMemory,
+    ) -> Result<Option<CallAdmission>, Error> {
+        let is_stream = is_call_stream(request);
+        let has_calls = is_stream || request.uri().path() == PIPELINE;
+        let Some(client) = memory.account().filter(|_| has_calls).map(|it| it.client()) else {
+            return Ok(None);
+        };
+
+        let charge =
+            || self.call_streams.account(client).charge(MULTIPLEX_BYTES, Share::SevenEighths);
+        Ok(Some(CallAdmission {
+            requests: self.requests.account(client),
+            arrived: Instant::now(),
+            _stream: is_stream.then(charge).transpose()?.map(Arc::new),
+        }))
     }
 
     /// True if a memory budget has run out since the previous check. `seen` stores each budget's
@@ -185,6 +210,11 @@ impl InFlight {
         let budgets = [&self.memory, &self.monitoring, &self.administration];
         budgets.into_iter().zip(seen).fold(false, |any, (it, seen)| it.was_short(seen) || any)
     }
+}
+
+/// True for a `Multiplex` stream of independent calls.
+fn is_call_stream<B>(request: &Request<B>) -> bool {
+    request.uri().path() == MULTIPLEX && !request.headers().contains_key(ORDERED_HEADER)
 }
 
 /// Returns the size of a request's target and headers.
@@ -261,6 +291,7 @@ struct AdmittedCall {
     _slot: Option<Charge>,
     memory: CallMemory,
     connection: Arc<ClientConnection>,
+    calls: Option<CallAdmission>,
 }
 
 /// Admits the calls that share a pipeline request. Attached to that request.
@@ -269,6 +300,7 @@ pub(crate) struct CallAdmission {
     requests: Arc<Account>,
     /// When the request's headers arrived, which starts the calls' timeouts.
     pub(crate) arrived: Instant,
+    _stream: Option<Arc<Charge>>,
 }
 
 impl CallAdmission {
@@ -317,7 +349,7 @@ where
             return AdmissionFuture { inner, refused: None, admitted: None };
         };
 
-        let admitted = match self.in_flight.admit(class, &request) {
+        let mut admitted = match self.in_flight.admit(class, &request) {
             Ok(admitted) => admitted,
             Err(error) => {
                 let refused = Some(refused(&error, request.headers()));
@@ -326,9 +358,7 @@ where
         };
 
         request.extensions_mut().insert(admitted.memory.clone());
-        if matches!(request.uri().path(), PIPELINE | MULTIPLEX)
-            && let Some(calls) = self.in_flight.call_admission(&admitted)
-        {
+        if let Some(calls) = admitted.calls.take() {
             request.extensions_mut().insert(calls);
         }
 

@@ -383,10 +383,8 @@ mod tests {
         let (tracer, mut queue) = Tracer::new(u64::MAX, dropped);
         let run_two = |request: Request<()>| async move {
             let tracer: &CallTracer = request.extensions().get().expect("a tracer");
-            drop(
-                ["/kvstore.v1.KvService/Get", "/kvstore.v1.KvService/Put"]
-                    .map(|it| tracer.begin(it)),
-            );
+            drop(tracer.begin("/kvstore.v1.KvService/Get", "", "ignored=1"));
+            drop(tracer.begin("/kvstore.v1.KvService/Put", PARENT, "shop=7"));
             Ok::<_, Infallible>(Response::new(Body::empty()))
         };
         let Ok(_) =
@@ -396,6 +394,8 @@ mod tests {
         let names: Vec<_> = spans.iter().map(|span| &*span.name).collect();
         assert_eq!(names, ["kvstore.v1.KvService/Get", "kvstore.v1.KvService/Put"]);
         assert_ne!(spans[0].place.trace, spans[1].place.trace);
+        assert_eq!(spans[1].place.trace.to_string(), TRACE);
+        assert_eq!([&*spans[0].place.state, &*spans[1].place.state], ["", "shop=7"]);
     }
 
     #[tokio::test]

@@ -189,3 +189,22 @@ async fn client_that_does_not_read_keeps_no_request_slots() {
     let limit = std::time::Duration::from_secs(30);
     tokio::time::timeout(limit, are_admitted).await.expect("the slots were released");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_streams_leave_memory_for_sessions() {
+    let node = TestNode::with(&["kvstore.limits.in-flight-size=32MB"]).await;
+    let mut client = PipelineServiceClient::new(node.channel().await);
+
+    let mut streams = Vec::new();
+    let rejection = loop {
+        match client.multiplex(tokio_stream::pending()).await {
+            Ok(stream) => streams.push(stream),
+            Err(status) => break status,
+        }
+    };
+    assert_eq!(reason(&rejection), "OVERLOADED");
+    assert!((60..86).contains(&streams.len()), "{} streams", streams.len());
+
+    let mut session = Stream::open(&node, true).await;
+    assert_eq!(code(&session.call(call("Put", &put("a", "1"))).await), Code::Ok);
+}
