@@ -137,7 +137,10 @@ def _outcome_of(stream: Stream, failure: Exception | None) -> tuple[Reply, bool]
         return NO_RESULT, failure is not None and stream.awaits_headers and not stream.was_closed
 
     error = from_rpc(failure, write=False)
-    if error.reason or not _may_be_transport(failure):
+    if error.reason:
         return None, True
+    if not _may_be_transport(failure):
+        # A proxy can reject only the whole RPC. After a result, the other calls may have started.
+        return (NO_RESULT, False) if stream.has_results else (None, True)
     # gRPC reports some rejections by a proxy, such as HTTP 400, with the code of a transport error.
     return failure, not (stream.has_headers or error.unsent or stream.was_closed)
