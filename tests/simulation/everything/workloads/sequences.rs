@@ -3,6 +3,7 @@
 //!
 //! A step pauses between its writes and their duplicates, so that faults and switches fall in between.
 
+use kvstore_core::error::Reason;
 use kvstore_net::proto::v1::PutRequest;
 
 use super::super::client::Client;
@@ -36,13 +37,22 @@ impl Workload for Sequences {
             }
             world.sleep_ms(0..4_000).await;
 
-            for (write, version) in writes.into_iter().zip(versions) {
+            for (position, (write, version)) in writes.into_iter().zip(versions).enumerate() {
+                let is_latest = position == 2;
                 let id = write.request_id.clone();
-                match client.send(write).await {
-                    Ok(repeated) if repeated.version != version => {
+                let repeated = client.call(async |at, call| match at.api.put(write, call).await {
+                    Err(error) if error.reason() == Reason::InvalidRequestId => Ok(None),
+                    stored => stored.map(|stored| Some(stored.version)),
+                });
+
+                match Box::pin(repeated).await {
+                    Ok(Some(repeated)) if repeated != version => {
                         return Err(format!("the duplicate of {id:?} was applied again"));
                     }
-                    Ok(_) => world.count("sequenced retry"),
+                    Ok(None) if is_latest => {
+                        return Err(format!("the retry of {id:?} was rejected"));
+                    }
+                    Ok(_) => world.count("sequenced duplicate"),
                     Err(_) => {}
                 }
             }
