@@ -20,7 +20,7 @@ export interface Rpc {
   readonly hasCapacity: boolean;
   /** False once the RPC's connection or credential has been replaced. */
   readonly isCurrent: boolean;
-  /** Sends an encoded PipelineRequest. The caller reuses the array afterwards. */
+  /** Sends an encoded PipelineRequest. */
   send(message: Uint8Array): void;
   halfClose(): void;
   cancel(): void;
@@ -62,7 +62,7 @@ class PipelineRpc implements Rpc {
   ) {}
 
   send(message: Uint8Array): void {
-    this.#run(message.slice()).then(
+    this.#run(message).then(
       () => this.listener.ended(undefined),
       (thrown: unknown) => this.listener.ended(ConnectError.from(thrown)),
     );

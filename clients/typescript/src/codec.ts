@@ -1,46 +1,65 @@
 // Encodes pipelined calls, and decodes their results.
 //
 // The generated code works by reflection, which costs more than all the rest of a small call. The envelopes, and the
-// messages of Get, Put and Delete, are therefore written by hand. tests/codec.test.ts compares them with the generated code.
+// messages of Get, Put and Delete, therefore list their fields here. tests/codec.test.ts compares them with the generated code.
 
 import { create, fromBinary, toBinary, type DescMethodUnary, type MessageInitShape } from "@bufbuild/protobuf";
+import { BinaryReader, BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
 
 import { StatusSchema, type Status } from "../gen/google/rpc/status_pb.js";
 import type { DeleteRequestSchema, DeleteResponse, GetRequestSchema, GetResponse, PutRequestSchema, PutResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { KvService } from "../gen/kvstore/v1/kv_pb.js";
-import { Reader, type Writer } from "./protobuf.js";
 
 /** A larger request has its own RPC. */
 const REQUEST_BYTES_MAX = 16 << 10;
 
+/** Each call and each message is written in one synchronous step, so all pipelines share this writer's buffer. */
+const WRITER = new BinaryWriter();
+
 /** The wire format of one method. */
 export interface Codec<Request = unknown> {
   readonly name: string;
-  /** Writes the request as field 2 of a PipelinedCall. */
-  write(writer: Writer, request: Request): void;
-  /** Reads a response that ends at `end`. */
-  read(reader: Reader, end: number): unknown;
+  /** Writes the request's fields to `WRITER`. */
+  write(request: Request): void;
+  read(response: Uint8Array): unknown;
+}
+
+function writeString(field: number, value: string | undefined): void {
+  if (value !== undefined) {
+    WRITER.tag(field, WireType.LengthDelimited).string(value);
+  }
+}
+
+function writeUint32(field: number, value: number | undefined): void {
+  if (value !== undefined) {
+    WRITER.tag(field, WireType.Varint).uint32(value);
+  }
+}
+
+function writeUint64(field: number, value: bigint | undefined): void {
+  if (value !== undefined) {
+    WRITER.tag(field, WireType.Varint).uint64(value);
+  }
 }
 
 const get: Codec<MessageInitShape<typeof GetRequestSchema>> = {
   name: "Get",
-  write(writer, request) {
-    const start = writer.begin(2);
-    writer.string(1, request.key || undefined);
-    writer.uint32(2, request.consistency || undefined);
-    writer.string(3, request.pointer);
-    writer.end(start);
+  write(request) {
+    writeString(1, request.key || undefined);
+    writeUint32(2, request.consistency || undefined);
+    writeString(3, request.pointer);
   },
-  read(reader, end) {
+  read(message) {
     const response: GetResponse = { $typeName: "kvstore.v1.GetResponse", key: "", content: { case: undefined }, version: 0n };
-    for (let field = reader.field(end); field !== 0; field = reader.field(end)) {
+    for (const reader = new BinaryReader(message); reader.pos < reader.len; ) {
+      const [field, type] = reader.tag();
       if (field === 1) response.key = reader.string();
       else if (field === 2) response.content = { case: "value", value: reader.string() };
-      else if (field === 3) response.content = { case: "raw", value: reader.bytes() };
-      else if (field === 4) response.version = reader.uint64();
+      else if (field === 3) response.content = { case: "raw", value: copy(reader.bytes()) };
+      else if (field === 4) response.version = BigInt(reader.uint64());
       else if (field === 5) response.ttl = reader.uint32();
-      else if (field === 6) response.lease = reader.uint64();
-      else reader.skip();
+      else if (field === 6) response.lease = BigInt(reader.uint64());
+      else reader.skip(type, field);
     }
     return response;
   },
@@ -48,29 +67,28 @@ const get: Codec<MessageInitShape<typeof GetRequestSchema>> = {
 
 const put: Codec<MessageInitShape<typeof PutRequestSchema>> = {
   name: "Put",
-  write(writer, request) {
+  write(request) {
     const { content } = request;
-    const start = writer.begin(2);
-    writer.string(1, request.key || undefined);
+    writeString(1, request.key || undefined);
     if (content?.case === "raw") {
-      writer.bytes(3, content.value);
+      WRITER.tag(3, WireType.LengthDelimited).bytes(content.value);
     } else {
-      writer.string(2, content?.value);
+      writeString(2, content?.value);
     }
-    writer.uint32(4, request.ttl);
-    writer.uint64(5, request.ifVersion);
-    writer.string(6, request.requestId);
-    writer.uint32(7, request.keepTtl ? 1 : undefined);
-    writer.uint64(8, request.lease);
-    writer.string(9, request.comment);
-    writer.uint32(10, request.ifExists ? 1 : undefined);
-    writer.end(start);
+    writeUint32(4, request.ttl);
+    writeUint64(5, request.ifVersion);
+    writeString(6, request.requestId);
+    writeUint32(7, request.keepTtl ? 1 : undefined);
+    writeUint64(8, request.lease);
+    writeString(9, request.comment);
+    writeUint32(10, request.ifExists ? 1 : undefined);
   },
-  read(reader, end) {
+  read(message) {
     const response: PutResponse = { $typeName: "kvstore.v1.PutResponse", version: 0n };
-    for (let field = reader.field(end); field !== 0; field = reader.field(end)) {
-      if (field === 1) response.version = reader.uint64();
-      else reader.skip();
+    for (const reader = new BinaryReader(message); reader.pos < reader.len; ) {
+      const [field, type] = reader.tag();
+      if (field === 1) response.version = BigInt(reader.uint64());
+      else reader.skip(type, field);
     }
     return response;
   },
@@ -78,19 +96,18 @@ const put: Codec<MessageInitShape<typeof PutRequestSchema>> = {
 
 const remove: Codec<MessageInitShape<typeof DeleteRequestSchema>> = {
   name: "Delete",
-  write(writer, request) {
-    const start = writer.begin(2);
-    writer.string(1, request.key || undefined);
-    writer.uint64(2, request.ifVersion);
-    writer.string(3, request.requestId);
-    writer.string(4, request.comment);
-    writer.end(start);
+  write(request) {
+    writeString(1, request.key || undefined);
+    writeUint64(2, request.ifVersion);
+    writeString(3, request.requestId);
+    writeString(4, request.comment);
   },
-  read(reader, end) {
+  read(message) {
     const response: DeleteResponse = { $typeName: "kvstore.v1.DeleteResponse", deleted: false };
-    for (let field = reader.field(end); field !== 0; field = reader.field(end)) {
-      if (field === 1) response.deleted = reader.uint32() !== 0;
-      else reader.skip();
+    for (const reader = new BinaryReader(message); reader.pos < reader.len; ) {
+      const [field, type] = reader.tag();
+      if (field === 1) response.deleted = reader.bool();
+      else reader.skip(type, field);
     }
     return response;
   },
@@ -99,9 +116,14 @@ const remove: Codec<MessageInitShape<typeof DeleteRequestSchema>> = {
 function generated({ name, input, output }: DescMethodUnary): Codec<MessageInitShape<DescMethodUnary["input"]>> {
   return {
     name,
-    write: (writer, request) => writer.bytes(2, toBinary(input, create(input, request))),
-    read: (reader, end) => fromBinary(output, reader.bytes(end)),
+    write: (request) => void WRITER.raw(toBinary(input, create(input, request))),
+    read: (message) => fromBinary(output, copy(message)),
   };
+}
+
+/** A result must not refer to the received data, which may be a part of one of Node's shared buffers. */
+function copy(bytes: Uint8Array): Uint8Array {
+  return new Uint8Array(bytes);
 }
 
 /** The methods that can be pipelined. */
@@ -121,21 +143,31 @@ export interface CallFields {
   readonly tracestate: string | undefined;
 }
 
-/** Appends a call to a PipelineRequest. Returns false, and writes nothing, if the request is too large. */
-export function writeCall(writer: Writer, call: CallFields, timeoutMs: number): boolean {
-  const before = writer.length;
-  const start = writer.begin(1);
-  writer.string(1, call.codec.name);
-  call.codec.write(writer, call.request);
-  writer.uint32(3, timeoutMs);
-  writer.string(4, call.traceparent);
-  writer.string(5, call.tracestate);
-  writer.end(start);
-
-  if (writer.length - before > REQUEST_BYTES_MAX) {
-    writer.length = before;
+/** Encodes a PipelinedCall. Returns `undefined` if the request is too large or invalid, which its unary RPC then reports. */
+export function encodeCall(call: CallFields, timeoutMs: number): Uint8Array | undefined {
+  try {
+    writeString(1, call.codec.name);
+    WRITER.tag(2, WireType.LengthDelimited).fork();
+    call.codec.write(call.request);
+    WRITER.join();
+    writeUint32(3, Math.min(timeoutMs, 0xffff_ffff));
+    writeString(4, call.traceparent);
+    writeString(5, call.tracestate);
+  } catch {
+    WRITER.finish();
+    return undefined;
   }
-  return writer.length > before;
+
+  const encoded = WRITER.finish();
+  return encoded.length <= REQUEST_BYTES_MAX ? encoded : undefined;
+}
+
+/** Encodes a PipelineRequest. */
+export function encodeMessage(calls: readonly Uint8Array[]): Uint8Array {
+  for (const call of calls) {
+    WRITER.tag(1, WireType.LengthDelimited).bytes(call);
+  }
+  return WRITER.finish();
 }
 
 /** Receives the results of a PipelineResponse, by the index of their call. */
@@ -149,48 +181,40 @@ export interface ResultReceiver {
 
 /** Decodes a PipelineResponse, and returns its ring epoch if it has one. */
 export function readResults(message: Uint8Array, receiver: ResultReceiver): bigint | undefined {
-  const reader = new Reader(message);
   let epoch: bigint | undefined;
-  for (let field = reader.field(message.length); field !== 0; field = reader.field(message.length)) {
-    if (field === 1) readResult(reader, reader.enter(), receiver);
-    else if (field === 2) epoch = reader.uint64() || undefined;
-    else reader.skip();
+  for (const reader = new BinaryReader(message); reader.pos < reader.len; ) {
+    const [field, type] = reader.tag();
+    if (field === 1) readResult(reader, receiver);
+    else if (field === 2) epoch = BigInt(reader.uint64()) || undefined;
+    else reader.skip(type, field);
   }
   return epoch;
 }
 
-function readResult(reader: Reader, end: number, receiver: ResultReceiver): void {
+function readResult(reader: BinaryReader, receiver: ResultReceiver): void {
   let index = 0;
-  let outcome = 0;
-  let outcomeStart = 0;
+  let response: Uint8Array | undefined;
+  let status: Uint8Array | undefined;
+  let isDeclined = false;
   // Protobuf allows any order of fields, and the response cannot be decoded without the index.
-  for (let field = reader.field(end); field !== 0; field = reader.field(end)) {
-    if (field === 1) {
-      index = reader.uint32();
-    } else if (field === 2 || field === 3) {
-      outcome = field;
-      outcomeStart = reader.position;
-      reader.position = reader.enter();
-    } else {
-      outcome = field === 4 ? field : outcome;
-      reader.skip();
-    }
+  for (const end = reader.uint32() + reader.pos; reader.pos < end; ) {
+    const [field, type] = reader.tag();
+    if (field === 1) index = reader.uint32();
+    else if (field === 2) response = reader.bytes();
+    else if (field === 3) status = reader.bytes();
+    else if (field === 4) isDeclined = reader.bool();
+    else reader.skip(type, field);
   }
 
   const codec = receiver.codecOf(index);
-  if (codec === undefined || outcome === 0) {
+  if (codec === undefined) {
     return;
   }
-  if (outcome === 4) {
+  if (response !== undefined) {
+    receiver.succeeded(index, codec.read(response));
+  } else if (status !== undefined) {
+    receiver.failed(index, fromBinary(StatusSchema, copy(status)));
+  } else if (isDeclined) {
     receiver.declined(index);
-    return;
   }
-
-  reader.position = outcomeStart;
-  if (outcome === 2) {
-    receiver.succeeded(index, codec.read(reader, reader.enter()));
-  } else {
-    receiver.failed(index, fromBinary(StatusSchema, reader.bytes()));
-  }
-  reader.position = end;
 }

@@ -8,9 +8,8 @@ import { Code, ConnectError, type CallOptions as AttemptOptions } from "@connect
 import { CallStream, millisecondsUntil, PendingCall, type StreamOwner, type UnaryMethod } from "./call-stream.js";
 import type { Stub } from "./calls.js";
 import type { Carrier } from "./carrier.js";
-import { CODECS, isLarge, writeCall, type Codec } from "./codec.js";
+import { CODECS, encodeCall, encodeMessage, isLarge, type Codec } from "./codec.js";
 import { failureOf, mayBeTransport } from "./errors.js";
-import { Writer } from "./protobuf.js";
 import { onAbort } from "./signals.js";
 import { backgroundTimeout, time, type Timer } from "./time.js";
 
@@ -20,6 +19,8 @@ export const EPOCH_HEADER = "kvstore-epoch";
 /** The limits of one message. */
 const MESSAGE_CALLS_MAX = 128;
 const MESSAGE_BYTES_MAX = 64 << 10;
+/** The tag and the length of a call in its message. */
+const CALL_HEAD_BYTES = 4;
 /** How long calls wait for the response headers of a first stream. */
 const HEADERS_WAIT_MS = 1_000;
 /** How long calls stay unary after a node or a proxy has rejected the RPC. */
@@ -31,9 +32,6 @@ const AGE_MAX_MS = 10_000;
 const LINGER_MS = 1_000;
 /** Spaces the timer's passes over a large backlog, so that they take a small share of the time. */
 const SCANNED_CALLS_PER_MS = 1_000;
-
-/** All pipelines share the buffer, because each message is written and sent in one synchronous step. */
-const WRITER = new Writer();
 
 /** Receives what the nodes announce on their streams. */
 export interface Announcements {
@@ -161,28 +159,29 @@ export class Pipeline implements StreamOwner {
   /** Sends one message with the queued calls from `start`, and returns the position of the first call that remains. */
   #sendMessage(stream: CallStream, start: number, now: number): number {
     const queue = this.#queue;
+    const calls: Uint8Array[] = [];
     let next = start;
-    WRITER.length = 0;
-    for (let calls = 0; next < queue.length && calls < MESSAGE_CALLS_MAX; next++) {
+    for (let bytes = 0; next < queue.length && calls.length < MESSAGE_CALLS_MAX; next++) {
       const call = queue[next] as PendingCall;
       if (call.hasLeft || call.expire(now)) {
         continue;
       }
 
-      const before = WRITER.length;
-      if (!writeCall(WRITER, call, millisecondsUntil(call.deadline, now))) {
+      const encoded = encodeCall(call, millisecondsUntil(call.deadline, now));
+      if (encoded === undefined) {
         call.sendUnary();
-      } else if (WRITER.length > MESSAGE_BYTES_MAX) {
-        WRITER.length = before;
-        break;
-      } else {
-        stream.add(call);
-        calls++;
+        continue;
       }
+      bytes += encoded.length + CALL_HEAD_BYTES;
+      if (bytes > MESSAGE_BYTES_MAX) {
+        break;
+      }
+      stream.add(call);
+      calls.push(encoded);
     }
 
-    if (WRITER.length > 0) {
-      stream.rpc.send(WRITER.view());
+    if (calls.length > 0) {
+      stream.rpc.send(encodeMessage(calls));
     }
     return next;
   }

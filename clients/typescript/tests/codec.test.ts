@@ -1,4 +1,4 @@
-// Compares the hand-written protobuf code with the generated code.
+// Compares the fields that src/codec.ts lists with the generated code.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -6,8 +6,7 @@ import { test } from "node:test";
 import { create, fromBinary, toBinary, type DescMessage, type MessageInitShape } from "@bufbuild/protobuf";
 
 import { KvService, PipelinedCallSchema, PipelinedResultSchema, PipelineRequestSchema, PipelineResponseSchema } from "../gen/kvstore/v1/kv_pb.js";
-import { CODECS, readResults, writeCall, type Codec } from "../src/codec.js";
-import { Writer } from "../src/protobuf.js";
+import { CODECS, encodeCall, encodeMessage, readResults, type Codec } from "../src/codec.js";
 
 type Name = keyof typeof CODECS;
 
@@ -53,13 +52,13 @@ for (const name of ["get", "put", "delete"] as const) {
   const codec: Codec = CODECS[name];
 
   test(`${method}: requests are encoded like the generated code does`, () => {
-    const writer = new Writer();
+    const written: Uint8Array[] = [];
     const calls = samples(input, FIELDS[name][0]).map((request, index) => {
       const trace = { traceparent: index % 2 === 0 ? "parent" : undefined, tracestate: index % 3 === 0 ? "state" : undefined };
-      assert.ok(writeCall(writer, { codec, request, ...trace }, 5_000));
+      written.push(encodeCall({ codec, request, ...trace }, 5_000) ?? assert.fail("too large"));
       return { method, request: encoded(input, request), timeoutMs: 5_000, traceparent: trace.traceparent ?? "", tracestate: trace.tracestate ?? "" };
     });
-    assert.deepEqual(fromBinary(PipelineRequestSchema, writer.view()), create(PipelineRequestSchema, { calls }));
+    assert.deepEqual(fromBinary(PipelineRequestSchema, encodeMessage(written)), create(PipelineRequestSchema, { calls }));
   });
 
   test(`${method}: responses are decoded like the generated code does, and unknown fields are skipped`, () => {
@@ -88,15 +87,16 @@ test("each result has its own outcome, and a truncated message is an error", () 
   });
   assert.deepEqual(decoded(message, CODECS.put), [[2, "declined"], [0, 5], 7n]);
   for (const length of [1, 3, message.length - 1]) {
-    assert.throws(() => decoded(message.subarray(0, length), CODECS.put), RangeError);
+    assert.throws(() => decoded(message.subarray(0, length), CODECS.put), /EOF|illegal tag/);
   }
 });
 
-test("a request is measured in bytes, and a large one leaves no trace in the message", () => {
-  const writer = new Writer();
-  const write = (key: string): boolean => writeCall(writer, { codec: CODECS.get, request: { key }, traceparent: undefined, tracestate: undefined }, 1);
-  assert.ok(write("a"));
-  const before = writer.view().slice();
-  assert.ok(!write("€".repeat(6_000)));
-  assert.deepEqual(writer.view(), before);
+test("a request is measured in bytes, and a large or invalid one leaves no trace in the next", () => {
+  const encode = (request: object) => encodeCall({ codec: CODECS.put, request, traceparent: undefined, tracestate: undefined }, 1);
+  const small = encode({ key: "a" });
+  assert.ok(small);
+  for (const rejected of [{ key: "€".repeat(6_000) }, { key: "a", ttl: -1 }]) {
+    assert.equal(encode(rejected), undefined);
+    assert.deepEqual(encode({ key: "a" }), small);
+  }
 });
