@@ -193,13 +193,14 @@ pub const SCALING_ROWS: [Row; 12] = [
 
 /// The workloads of the cost benchmark. The reads are first, so that the data they read does not
 /// depend on which writes are selected.
-pub const COST_ROWS: [Row; 8] = [
+pub const COST_ROWS: [Row; 9] = [
     row("get", GET),
     Row { spread: Spread::Leader, ..row("get-at-leader", GET) },
     row("range-10", Calls::Range(10)),
     row("range-1000", Calls::Range(1_000)),
     row("put", PUT),
     Row { spread: Spread::Leader, ..row("put-at-leader", PUT) },
+    Row { spread: Spread::Leader, ..row("put-with-id", Calls::PutWithId) },
     row("txn", Calls::Txn),
     row("batch-put-4", Calls::BatchPut(4)),
 ];
