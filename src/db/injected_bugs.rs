@@ -283,6 +283,10 @@ pub enum Bug {
     DatedOnArrival,
     /// A read of a past time does not stop the writes in flight from being dated before that time.
     UnclosedPastRead,
+    /// The targets of a resharding start at the coordinator's time, which reads may have passed.
+    LostClosedTime,
+    /// A past read closes its time in a layout that has already been replaced, and reads the next one.
+    ClosedInRetiredLayout,
     /// A step of a node's wall clock changes the time by which it dates writes.
     SteppedClock,
     /// A node that reaches only one peer takes the earlier of the two clocks for the cluster's time.

@@ -67,10 +67,14 @@ impl Api {
 
         // Each repetition needs another change of the policies before the deadline.
         loop {
-            if let VersionTask::Plan(cut) | VersionTask::ReadAt { cut, .. } = query.task {
-                self.close_time(router, &catalog, cut, deadline).await?;
-            }
-            let page = router.key_history().read_versions(&query, deadline).await?;
+            let history = router.key_history();
+            let page = if let VersionTask::Plan(cut) | VersionTask::ReadAt { cut, .. } = query.task
+                && let Some(now) = self.time_after(&catalog, cut).await?
+            {
+                history.read_closed(&query, cut, now, deadline).await?
+            } else {
+                history.read_versions(&query, deadline).await?
+            };
 
             catalog = self.confirmed_history(deadline).await?;
             let confirmed = query_for(&catalog)?;
@@ -81,28 +85,25 @@ impl Api {
         }
     }
 
-    /// Ensures that the state at `cut` cannot change, unless `cut` is far in the future. Even an old
-    /// time must be closed, because a node that has just started may date a write by a slow clock.
-    async fn close_time(
+    /// Returns the history time with which a read closes `cut`, unless `cut` is far in the future. Even an
+    /// old time must be closed, because a node that has just started may date a write by a slow clock.
+    async fn time_after(
         &self,
-        router: &Router,
         catalog: &HistoryCatalog,
         cut: Timestamp,
-        deadline: Instant,
-    ) -> Result<()> {
+    ) -> Result<Option<Timestamp>> {
         let node = self.history_member()?.node()?;
         let next = wall_of(cut).saturating_add(Duration::from_millis(1));
         let ahead = next.saturating_since(node.clock.undisputed_time()?);
         if !catalog.uses_clock() || ahead > Duration::from_millis(AHEAD_MAX_MS + 1) {
-            return Ok(());
+            return Ok(None);
         }
 
         // The time may come from a node whose clock is slightly ahead.
         if !ahead.is_zero() {
             sleep(ahead).await;
         }
-        let now = catalog.times.time_of(node.clock.cluster_time().max(next));
-        router.key_history().close_history(cut, now, deadline).await
+        Ok(Some(catalog.times.time_of(node.clock.cluster_time().max(next))))
     }
 }
 

@@ -38,15 +38,25 @@ impl ShardRoute {
     pub(crate) async fn commit_persistently(
         &self,
         step: Change,
-        mut patience: Duration,
+        patience: Duration,
         total_bytes: usize,
     ) -> Result<()> {
+        check_accepted(&self.persistent_outcome(step, patience, total_bytes).await?)
+    }
+
+    /// Like [`Self::commit_persistently`], but returns any outcome.
+    pub(crate) async fn persistent_outcome(
+        &self,
+        step: Change,
+        mut patience: Duration,
+        total_bytes: usize,
+    ) -> Result<Outcome> {
         let command = Command::from(step);
         let mut tries = 1;
         loop {
             let error = match self.commit_with_retries(command.clone(), patience, total_bytes).await
             {
-                Ok(outcome) => return check_accepted(&outcome),
+                Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
             if tries == PERSISTENT_TRIES || error.reason() == Reason::DiskFull {

@@ -25,8 +25,10 @@ use super::KeyHistory;
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
 use crate::router::catalogs::{STEP_TIMEOUT, shard_deadline};
+use crate::router::shard_map::ShardMap;
 use crate::router::{Router, rejection_error, wait};
 use crate::shard::Shard;
+use crate::shard::key_history::query::{VersionPage, VersionQuery};
 
 /// How far a history clock may be ahead of a node's time, in milliseconds. Healthy clocks differ less.
 pub const AHEAD_MAX_MS: u64 = 2_000;
@@ -119,8 +121,8 @@ pub(super) async fn repair(
     }
 
     // An unavailable shard must not keep the history of the other shards frozen.
-    let clocks =
-        router.key_history().advance_clocks(seen.time_of(now), shard_deadline(deadline)).await;
+    let (history, time) = (router.key_history(), seen.time_of(now));
+    let clocks = history.advance_clocks(router.slices(), time, shard_deadline(deadline)).await;
     latest = clocks.into_iter().flatten().fold(latest, Timestamp::max);
 
     let change = |times: &mut TimeRecords| match repair {
@@ -153,9 +155,25 @@ async fn advance_clock(shard: &Shard, time: Timestamp, deadline: Instant) -> Res
 }
 
 impl KeyHistory<'_> {
-    async fn advance_clocks(self, time: Timestamp, deadline: Instant) -> Vec<Result<Timestamp>> {
-        join_all(self.router.shards().iter().map(|shard| advance_clock(shard, time, deadline)))
-            .await
+    async fn advance_clocks(
+        self,
+        slices: ShardMap,
+        time: Timestamp,
+        deadline: Instant,
+    ) -> Vec<Result<Timestamp>> {
+        let shards = self.router.shards_of(slices);
+        join_all(shards.iter().map(|shard| advance_clock(shard, time, deadline))).await
+    }
+
+    /// Raises the history clocks of a layout to the history time `now`, and returns the latest clock.
+    async fn synchronize_layout(
+        self,
+        slices: ShardMap,
+        now: Timestamp,
+        deadline: Instant,
+    ) -> Result<Timestamp> {
+        let mut clocks = self.advance_clocks(slices, now, deadline).await.into_iter();
+        clocks.try_fold(now, |latest, clock| Ok(latest.max(clock?)))
     }
 
     /// Raises all history clocks to the history time `now`, and returns the latest clock.
@@ -164,38 +182,43 @@ impl KeyHistory<'_> {
         now: Timestamp,
         deadline: Instant,
     ) -> Result<Timestamp> {
-        self.router
-            .across_switches(async |_| {
-                let mut clocks = self.advance_clocks(now, deadline).await.into_iter();
-                clocks.try_fold(now, |latest, clock| Ok(latest.max(clock?)))
-            })
-            .await
+        self.router.across_switches(|slices| self.synchronize_layout(slices, now, deadline)).await
     }
 
-    /// Ensures that every later change is dated after `cut`, like a closed timestamp in CockroachDB.
-    /// Otherwise a write that is waiting for a lock could still alter the state of that time. `now` is
-    /// the current history time.
+    /// Reads a page of the state at `cut`, after ensuring that every later change is dated after `cut`,
+    /// like a closed timestamp in CockroachDB. Otherwise a write that is waiting for a lock could still
+    /// alter the state of that time. `now` is the current history time.
     ///
     /// # Errors
     ///
     /// The error of an unavailable shard, because any shard can be the primary of a transaction.
-    pub async fn close_history(
+    pub async fn read_closed(
         self,
+        query: &VersionQuery,
         cut: Timestamp,
         now: Timestamp,
         deadline: Instant,
-    ) -> Result<()> {
+    ) -> Result<VersionPage> {
         debug_assert!(cut < now, "closing a future time would date writes in the future");
 
         // A report from the future belongs to a wrong clock, or to epochs that a restore has replaced.
         let closed_at = Timestamp::from_millis(self.closed_at.load(Ordering::Relaxed));
-        let is_closed = cut < closed_at && closed_at <= now;
-        if is_closed || injected_bugs::is(Bug::UnclosedPastRead) {
-            return Ok(());
+        if cut < closed_at && closed_at <= now || injected_bugs::is(Bug::UnclosedPastRead) {
+            return self.read_versions(query, deadline).await;
         }
 
-        self.synchronize_clocks(now, deadline).await?;
+        // A source of a resharding also accepts the time after its clock was passed on to the targets.
+        // Only a later read of the same layout shows that the source was still open.
+        let first = self.router.slices();
+        let close_and_read = |slices| async move {
+            if slices == first || !injected_bugs::is(Bug::ClosedInRetiredLayout) {
+                self.synchronize_layout(slices, now, deadline).await?;
+            }
+            self.gather_versions(slices, query.clone(), deadline).await
+        };
+        let pages = Box::pin(self.router.across_switches(close_and_read)).await?;
+
         self.closed_at.store(now.as_millis(), Ordering::Relaxed);
-        Ok(())
+        Ok(VersionPage::merge(pages, query))
     }
 }

@@ -19,7 +19,7 @@ use crate::shard::key_history::query::{
 use crate::shard::key_history::reads::{ShardViews, read_version_page};
 
 impl KeyHistory<'_> {
-    async fn gather_versions(
+    pub(super) async fn gather_versions(
         self,
         slices: ShardMap,
         mut query: VersionQuery,

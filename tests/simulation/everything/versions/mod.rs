@@ -4,6 +4,7 @@
 mod authors;
 mod pages;
 mod purges;
+mod reshardings;
 mod rollbacks;
 mod times;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{try_join, try_join3};
 use kvstore_core::cluster::{ClusterState, SwitchRecord, TransitionError};
-use kvstore_core::command::{Change, Reshard, Split};
+use kvstore_core::command::{Change, Command, KeyHistoryCommand, Outcome, Reshard, Split};
 use kvstore_core::error::{Error, Reason, Result};
 use kvstore_core::types::Version;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -19,6 +19,8 @@ use super::clocks::millis;
 use super::log_positions::{self, LogReports, LogStage};
 use super::messages::{Goal, Stage};
 use super::progress::ReshardingPhase;
+use super::{FAN_OUT_MAX, run_all};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::replica::RETRY_PAUSE;
 
 /// The drain's deadline and the backoff grow with the failed switches, up to this number.
@@ -173,11 +175,7 @@ impl<'a> Switch<'a> {
         let ClosedSources { last_version, record, since, limit } = closed;
         let attempt = self.attempt;
         let commit = async {
-            // The targets' history clocks must pass the times that reads have closed in the sources.
-            if let Some(command) = attempt.node.clock.history_time_report() {
-                attempt.commit_to_all(attempt.plan.targets, command.change).await?;
-            }
-
+            Box::pin(self.pass_on_history_time()).await?;
             attempt.step_targets(Split::Serve { attempt: attempt.number, last_version }).await?;
             let switch = |state: &mut ClusterState| match &record {
                 Some(record) => state.switch_with_record(self.number, record.clone()),
@@ -196,6 +194,29 @@ impl<'a> Switch<'a> {
         let drain_ms = self.blocked_since.map_or(0, |blocked| millis(since - blocked));
         tracing::info!(pause_ms = millis(since.elapsed()), drain_ms, "switched to the next layout");
         Ok(())
+    }
+
+    /// Raises the targets' history clocks beyond the times that reads have closed in the sources. This
+    /// node's own time would not do, because a read may have come from a node whose clock is ahead.
+    async fn pass_on_history_time(&self) -> Result<()> {
+        let Attempt { node, plan, .. } = *self.attempt;
+        let Some(Command { change: mut report, .. }) = node.clock.history_time_report() else {
+            return Ok(());
+        };
+
+        let sources = node.routes_of(plan.sources);
+        let patience = node.settings.patience();
+        let reports = sources.iter().map(|it| it.persistent_outcome(report.clone(), patience, 0));
+        let clocks = run_all(reports.collect(), FAN_OUT_MAX).await?;
+
+        let clocks = clocks.into_iter().filter_map(|outcome| match outcome {
+            Outcome::HistoryTime(time) => Some(time),
+            _ => None,
+        });
+        if let Some(latest) = clocks.max().filter(|_| !injected_bugs::is(Bug::LostClosedTime)) {
+            report = Command::from(KeyHistoryCommand::AdvanceClock(latest)).change;
+        }
+        self.attempt.commit_to_all(plan.targets, report).await
     }
 
     /// Tries to reopen the sources after the attempt has failed. The watchdogs or the next attempt
