@@ -132,6 +132,24 @@ export function ttlSeconds(ttl: number): number {
   return Math.ceil(ttl);
 }
 
+/** Rounds an optional duration up to whole seconds. */
+export function optionalSeconds(name: string, value: number | undefined): number | undefined {
+  return optionalUint(name, typeof value === "number" && value > 0 ? Math.ceil(value) : value);
+}
+
+export function optionalUint(name: string, value: number | undefined): number | undefined {
+  return value === undefined ? undefined : uint(name, value, "INVALID_REQUEST");
+}
+
+export function queueName(name: unknown): string {
+  return text(name, "a queue's name", "INVALID_REQUEST");
+}
+
+/** Returns the claim of a job, or the claim itself. */
+export function claimText(job: unknown): string {
+  return text((job as Members | undefined)?.["claim"] ?? job, "a claim", "INVALID_TOKEN");
+}
+
 /**
  * Returns the caller's request id, or else a random one. It is generated once per call, so that all retries share it.
  */

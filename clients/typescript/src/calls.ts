@@ -5,7 +5,8 @@
 
 import { Code, ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
-import { AggregationService, HistoryService, KvService, PastStateService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
+import { AggregationService, FeedService, HistoryService, KvService, PastStateService, QueryService, QueueService } from "../gen/kvstore/v1/kv_pb.js";
+import type { GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import type { Carrier } from "./carrier.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
 import { Hedger, type Hedge } from "./hedge.js";
@@ -46,7 +47,9 @@ export type Stub = Client<typeof KvService> &
   Client<typeof QueryService> &
   Client<typeof HistoryService> &
   Client<typeof PastStateService> &
-  Client<typeof AggregationService>;
+  Client<typeof AggregationService> &
+  Client<typeof QueueService> &
+  Client<typeof FeedService>;
 
 /** The name of a unary method of `Stub`. */
 export type Method = { [M in keyof Stub]: ReturnType<Stub[M]> extends Promise<unknown> ? M : never }[keyof Stub];
@@ -79,7 +82,7 @@ export interface Route {
    */
   readonly key: string | undefined;
   readonly policy: RoutePolicy;
-  /** True for a write whose duplicate is harmless, even if it arrives after the call has returned. */
+  /** True if a duplicate is harmless, even if it arrives after the call has returned. By default, only reads are hedged. */
   readonly mayHedge?: boolean;
 }
 
@@ -276,7 +279,7 @@ export class Calls {
         const timeoutMs = Math.ceil(attempts.leftMs() / (follower ? 2 : 1));
         try {
           const first = attempt(stub, attemptOptions(options, router, timeoutMs));
-          const url = this.#hedgeableUrl(endpoint, !write || route?.mayHedge === true);
+          const url = this.#hedgeableUrl(endpoint, route?.mayHedge ?? !write);
           return await (url === undefined ? first : this.#hedger.race(url, first, new CallHedge(attempts, attempt, options, router)));
         } catch (thrown) {
           router?.heard(ConnectError.from(thrown).metadata); // An error's metadata is not passed to the header callbacks.
@@ -356,6 +359,8 @@ export class Calls {
         ...createClient(HistoryService, channel.transport),
         ...createClient(PastStateService, channel.transport),
         ...createClient(AggregationService, channel.transport),
+        ...createClient(QueueService, channel.transport),
+        ...createClient(FeedService, channel.transport),
       };
       const pipeline = channel.carrier && new Pipeline(stub, channel.carrier, this.#announcements);
       open = { channel, stub: pipeline?.stub ?? stub, pipeline };

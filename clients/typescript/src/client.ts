@@ -6,7 +6,7 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 
 import { BatchGetRequestSchema, BatchPutRequestSchema, DeleteRangeRequestSchema, type PutRequestSchema } from "../gen/kvstore/v1/kv_pb.js";
-import { commentOf, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf, rawBytes, touchTtl, ttlSeconds, uint, valueText } from "./arguments.js";
+import { commentOf, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf, queueName, rawBytes, touchTtl, ttlSeconds, uint, valueText } from "./arguments.js";
 import { Cache, type CacheOptions } from "./cache.js";
 import { Calls, HEDGED_WRITE, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
 import { pipelineCarrier } from "./carrier.js";
@@ -33,10 +33,10 @@ import { Runs } from "./runs.js";
 import type { Slot } from "./sequences.js";
 import { withOwnSignals } from "./signals.js";
 import type { Transaction } from "./transact.js";
-import { sendTxn, updatingTxnRequest, type TxnOptions, type TxnResult } from "./txn.js";
+import { sendTxn, txnRequest, updatingTxnRequest, type EnqueueOptions, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
-/** The key of the method through which `keyHistory` and `aggregate` share a client's connections. */
+/** The key of the method through which functions such as `keyHistory` and `jobQueues` share a client's connections. */
 export const INTERNALS = Symbol.for("kvstore.internals");
 
 const TIMEOUT_MS = 5_000;
@@ -250,6 +250,20 @@ export abstract class BaseClient {
   async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: TransactOptions = {}): Promise<T> {
     checkOptions("transact", options, SCHEMAS.transact);
     return new Runs(this, this.#calls, options).untilCommitted(run);
+  }
+
+  /** Adds `value` to a queue as a JSON job, and returns the job's id. `jobQueues` has the methods that process jobs. */
+  async enqueue(queue: string, value: unknown, options: EnqueueOptions = {}): Promise<string> {
+    checkOptions("enqueue", options, SCHEMAS.enqueue);
+    return this.enqueueText(queue, jsonText(value), options);
+  }
+
+  /** Like `enqueue`, but takes already encoded JSON text. */
+  async enqueueText(queue: string, text: string, options: EnqueueOptions = {}): Promise<string> {
+    checkOptions("enqueueText", options, SCHEMAS.enqueue);
+    const { delay, maxDeliveries, backoff, requestId } = options;
+    const request = txnRequest({ do: [{ enqueue: queueName(queue), text: valueText(text), delay, maxDeliveries, backoff }], requestId });
+    return (await sendTxn(this.#calls, request, options)).results[0]?.id as string;
   }
 
   /**

@@ -41,6 +41,8 @@ export type KvErrorCode = (typeof CODES)[Code];
  * - `field-not-found`: the key exists, but its document has no part at the JSON Pointer.
  * - `lease-not-found`: the lease has expired, was revoked or never existed. Grant a new lease.
  * - `lock-lost`: a lock did not last until the end of its block or transaction, so another holder may have run.
+ * - `claim-lost`: the job's claim has ended, or the lease does not hold the feed. The call had no effect.
+ * - `feed-not-found`: the feed was deleted or never existed.
  * - `patch-failed`: the patch does not apply to the stored document. Nothing was written.
  * - `unsupported`: not applied, because the node, or a proxy in front of it, does not implement the call.
  * - `overloaded`: not applied, because a server limit was reached. Reduce the request rate.
@@ -60,6 +62,8 @@ export type KvErrorKind =
   | "field-not-found"
   | "lease-not-found"
   | "lock-lost"
+  | "claim-lost"
+  | "feed-not-found"
   | "patch-failed"
   | "unsupported"
   | "overloaded"
@@ -78,6 +82,8 @@ const KINDS_BY_REASON = new Map<string, KvErrorKind>([
   ["FIELD_NOT_FOUND", "field-not-found"],
   ["LEASE_NOT_FOUND", "lease-not-found"],
   ["PATCH_FAILED", "patch-failed"],
+  ["CLAIM_LOST", "claim-lost"],
+  ["FEED_NOT_FOUND", "feed-not-found"],
 ]);
 
 /** The error of a failed call. `message` is human-readable, and `cause` is the underlying error, if any. */
@@ -144,7 +150,7 @@ export function cancelled(signal: AbortSignal, outcomeUnknown: boolean): KvError
  * request id. After any other rejection, a delayed attempt may still be applied.
  */
 export function settles({ reason }: KvError): boolean {
-  return ["VERSION_MISMATCH", "KEY_NOT_FOUND", "FIELD_NOT_FOUND", "LEASE_NOT_FOUND", "PATCH_FAILED"].includes(reason);
+  return ["VERSION_MISMATCH", "KEY_NOT_FOUND", "FIELD_NOT_FOUND", "LEASE_NOT_FOUND", "PATCH_FAILED", "CLAIM_LOST"].includes(reason);
 }
 
 /** A failed attempt. */

@@ -24,7 +24,7 @@ import type { GetLeaseOptions, ListLeasesOptions } from "./lease.js";
 import type { CampaignOptions, LockOptions } from "./lock.js";
 import type { CreateIndexOptions, CreatePatternIndexOptions, DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import type { AddOptions, ExpiryOptions } from "./transact.js";
-import type { TxnOptions } from "./txn.js";
+import type { EnqueueOptions, JobOptions, TxnOptions } from "./txn.js";
 import type { FilteredWatchOptions } from "./watch.js";
 
 /** The type of an option's value. `other` is validated where the value is used. */
@@ -47,6 +47,7 @@ const EXPIRY: Schema<ExpiryOptions> = { ttl: "other", keepTtl: "flag", lease: "o
 const CAMPAIGN: Schema<CampaignOptions> = { ttl: "other", timeoutMs: "other", signal: "other" };
 const PATCH = { value: "other", text: "other", create: "flag" } as const;
 const CONTENT = { value: "other", text: "other", raw: "other" } as const;
+const JOB: Schema<JobOptions> = { delay: "other", maxDeliveries: "other", backoff: "other" };
 
 /** The options of each method, and the fields of transaction conditions and operations. */
 export const SCHEMAS = {
@@ -73,6 +74,7 @@ export const SCHEMAS = {
   deleteRange: { ...BOUNDS, all: "flag", ...CALL, ...COMMENT } satisfies Schema<DeleteRangeOptions>,
   batchPut: { ttl: "other", perShard: "flag", ...WRITE, ...COMMENT } satisfies Schema<BatchPutOptions>,
   txn: { when: "list", do: "list", otherwise: "list", ...WRITE, ...COMMENT } satisfies Schema<TxnOptions>,
+  enqueue: { ...JOB, ...WRITE } satisfies Schema<EnqueueOptions>,
   scan: SCAN,
   range: { ...SCAN, pageSize: "other" } satisfies Schema<RangeOptions>,
   listFolder: { delimiter: "other", ...SCAN, pageSize: "other" } satisfies Schema<ListFolderOptions>,
@@ -117,6 +119,7 @@ export const SCHEMAS = {
   } satisfies Schema<CacheOptions>,
   bufferedPut: EXPIRY,
   bufferedAdd: { pointer: "other", ttl: "other" } satisfies Schema<AddOptions>,
+  bufferedEnqueue: JOB,
   none: {},
   condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
   fieldTest: { pointer: "other", exists: "flag", op: "other", value: "other", text: "other" },
@@ -127,6 +130,8 @@ export const SCHEMAS = {
   touchOperation: { touch: "other", ttl: "other" },
   mergePatchOperation: { mergePatch: "other", ...PATCH },
   jsonPatchOperation: { jsonPatch: "other", ...PATCH },
+  enqueueOperation: { enqueue: "other", value: "other", text: "other", ...JOB },
+  finishOperation: { finish: "other" },
 } as const;
 
 const ALL_OPTIONS = new Set(Object.values(SCHEMAS).flatMap(Object.keys));

@@ -6,14 +6,15 @@
 import { create } from "@bufbuild/protobuf";
 
 import { ItemSchema, type AddOperation, type Operation as OperationMessage, type PutOperation, type TxnRequest } from "../gen/kvstore/v1/kv_pb.js";
-import { lifetime } from "./arguments.js";
+import { claimText, lifetime, queueName } from "./arguments.js";
 import { Entry } from "./entry.js";
 import { invalid, KvError } from "./errors.js";
+import type { Claim } from "./job.js";
 import { jsonText } from "./json.js";
 import { lastRead } from "./last-read.js";
 import { observed } from "./observed.js";
 import { checkOptions, rejectOptions, SCHEMAS, typeName } from "./options.js";
-import { operationMessage, summand, txnRequest, type Condition, type Operation } from "./txn.js";
+import { operationMessage, summand, txnRequest, type Condition, type JobOptions, type Operation } from "./txn.js";
 
 /**
  * The number of microtasks between the function's return and the commit. An abandoned task whose read has already
@@ -24,9 +25,9 @@ const GRACE_MICROTASKS = 64;
 
 const AWAIT_REMEDY = "await every task inside the function, with for...of or Promise.all instead of forEach(async ...)";
 
-/** An asynchronous call of a transaction. A put is asynchronous only if its schema is. */
+/** An asynchronous call of a transaction. A put or enqueue is asynchronous only if its schema is. */
 interface PendingCall {
-  readonly method: "get" | "put";
+  readonly method: "get" | "put" | "enqueue";
   readonly key: string;
   awaited: boolean;
 }
@@ -56,6 +57,8 @@ export class Transaction {
   readonly #writes = new Map<string, OperationMessage>();
   /** The adds of each key, by pointer. No key has both adds and a write. */
   readonly #adds = new Map<string, Map<string | undefined, OperationMessage>>();
+  /** The enqueue and finish operations, in order. */
+  readonly #jobs: OperationMessage[] = [];
   /** The last entry that a get has returned for each key, into which a put merges its value. */
   readonly #previous = new Map<string, Entry | undefined>();
   /** The first error that prevents the commit. The function may have caught that of a read and treated the key as missing. */
@@ -88,7 +91,7 @@ export class Transaction {
       () => this.#pending.delete(call),
       (error: unknown) => {
         this.#pending.delete(call);
-        if (method === "put" && !call.awaited) {
+        if (method !== "get" && !call.awaited) {
           this.#failure ??= { error };
         }
       },
@@ -180,6 +183,28 @@ export class Transaction {
     this.#replace(key, { delete: key });
   }
 
+  /** Adds `value` to a queue as a JSON job on commit. The job has no id until then. */
+  enqueue(queue: string, value: unknown, options: JobOptions = {}): void {
+    checkOptions("Transaction.enqueue", options, SCHEMAS.bufferedEnqueue);
+    this.enqueueText(queue, jsonText(value), options);
+  }
+
+  /** Like `enqueue`, but takes already encoded JSON text. */
+  enqueueText(queue: string, text: string, options: JobOptions = {}): void {
+    checkOptions("Transaction.enqueueText", options, SCHEMAS.bufferedEnqueue);
+    this.#checkOpen(queue, "queue");
+    const { delay, maxDeliveries, backoff } = options;
+    this.#jobs.push(operationMessage({ enqueue: queueName(queue), text, delay, maxDeliveries, backoff }, "Transaction"));
+  }
+
+  /** Removes a claimed job on commit. If the claim has ended, `transact` throws `claim-lost` and writes nothing. */
+  finish(job: Claim): void {
+    rejectOptions("Transaction.finish", arguments[1]);
+    const claim = claimText(job);
+    this.#checkOpen(claim, "claim");
+    this.#jobs.push(operationMessage({ finish: claim }, "Transaction"));
+  }
+
   /** Only the last write of a key is sent, so `keepTtl` must carry the lifetime that an earlier write set. */
   #lifetime(key: string, { ttl, keepTtl, lease }: ExpiryOptions): ExpiryOptions {
     const earlier = this.#writes.get(key)?.kind;
@@ -205,9 +230,9 @@ export class Transaction {
     this.#previous.delete(key);
   }
 
-  #checkOpen(key: string): void {
+  #checkOpen(name: string, noun = "key"): void {
     if (!this.#open) {
-      const message = `key ${JSON.stringify(key)} was used after its transaction function ended, so the call had no effect; ${AWAIT_REMEDY}`;
+      const message = `${noun} ${JSON.stringify(name)} was used after its transaction function ended, so the call had no effect; ${AWAIT_REMEDY}`;
       const error = invalid("TRANSACTION_ENDED", message);
       this.#failure ??= { error };
       throw error;
@@ -222,7 +247,7 @@ export class Transaction {
   /** @internal Returns the commit request, or throws if the function has returned before its work was done. */
   async returned(result: unknown, guard: Condition | undefined): Promise<TxnRequest | undefined> {
     this.close();
-    if (typeName(result).endsWith("Generator") && this.#found.size + this.#writes.size + this.#adds.size === 0) {
+    if (typeName(result).endsWith("Generator") && this.#found.size + this.#writes.size + this.#adds.size + this.#jobs.length === 0) {
       throw invalid("INVALID_REQUEST", "the transaction function is a generator, whose body did not run; use an async function");
     }
 
@@ -231,7 +256,7 @@ export class Transaction {
       await undefined;
     }
 
-    const call = pending.find(({ method, awaited }) => awaited || method === "put");
+    const call = pending.find(({ method, awaited }) => awaited || method !== "get");
     if (call !== undefined) {
       const problem = `the transaction function returned while its ${call.method} of ${JSON.stringify(call.key)} was pending`;
       throw invalid("TRANSACTION_PENDING", `${problem}, so nothing was written; ${AWAIT_REMEDY}`);
@@ -256,7 +281,7 @@ export class Transaction {
     }
     const when = Array.from(this.#found, ([key, found]) => ({ key, version: found?.version ?? 0n }));
     const request = txnRequest({ when: guard === undefined ? when : [...when, guard] });
-    request.operations = well ? [...this.#writes.values(), ...this.#adds.values().flatMap((adds) => adds.values())] : [];
+    request.operations = well ? [...this.#writes.values(), ...this.#adds.values().flatMap((adds) => adds.values()), ...this.#jobs] : [];
     // A single read is consistent without validation.
     return request.operations.length > 0 || when.length > 1 || (well && guard !== undefined) ? request : undefined;
   }

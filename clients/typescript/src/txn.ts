@@ -6,16 +6,20 @@ import {
   OperationSchema,
   TxnRequestSchema,
   type ConditionSchema,
+  type EnqueueOperationSchema,
   type Operation as OperationMessage,
   type OperationResult as OperationResultMessage,
   type TxnRequest,
 } from "../gen/kvstore/v1/kv_pb.js";
 import { entryVersion, expectedVersion, expiry, idOf, keyText, leaseId, lifetime, only, pointerOf, rawBytes, touchTtl, valueText, type Members } from "./arguments.js";
+import { claimText, optionalSeconds, optionalUint, queueName } from "./arguments.js";
 import type { CallOptions, Calls } from "./calls.js";
 import type { CommentOptions, WriteOptions } from "./client-options.js";
 import { fieldTestMessage, type FieldTest, type JsonPatchOperation } from "./documents.js";
 import { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
+import { announceFinishes } from "./finishes.js";
+import type { Claim } from "./job.js";
 import { jsonText } from "./json.js";
 import { lastRead } from "./last-read.js";
 import { checkOptions, SCHEMAS } from "./options.js";
@@ -38,9 +42,10 @@ export type Condition = { readonly key: string } & (
 );
 
 /**
- * An operation on a key. `get` reads the key as it was before the transaction. `add` adds `by` (default 1) to a 64-bit
+ * An operation on a key or a job. `get` reads the key as it was before the transaction. `add` adds `by` (default 1) to a 64-bit
  * integer; a missing key counts as 0, and an existing key keeps its TTL. Its `pointer` selects an integer inside the
- * document, and its `ttl` applies only if it creates the key. The other operations work like the methods of that name.
+ * document, and its `ttl` applies only if it creates the key. `finish` removes a claimed job, and fails the whole
+ * transaction with `claim-lost` if the claim has ended. The other operations work like the methods of that name.
  */
 export type Operation =
   | ({ readonly put: string } & Readonly<ExpiryOptions> & Content)
@@ -49,10 +54,27 @@ export type Operation =
   | { readonly add: string; readonly by?: number | bigint | undefined; readonly pointer?: string | undefined; readonly ttl?: number | undefined }
   | { readonly touch: string; readonly ttl: number | null }
   | ({ readonly mergePatch: string } & PatchContent<unknown>)
-  | ({ readonly jsonPatch: string } & PatchContent<readonly JsonPatchOperation[]>);
+  | ({ readonly jsonPatch: string } & PatchContent<readonly JsonPatchOperation[]>)
+  | ({ readonly enqueue: string } & Readonly<JobOptions> & JsonContent<unknown>)
+  | { readonly finish: Claim };
+
+/** A value, or its already encoded JSON text. */
+type JsonContent<T> = { readonly value: T } | { readonly text: string };
 
 /** A patch, as a value or as already encoded JSON text. `create` treats a missing key as `{}`. */
-type PatchContent<T> = ({ readonly value: T } | { readonly text: string }) & { readonly create?: boolean | undefined };
+type PatchContent<T> = JsonContent<T> & { readonly create?: boolean | undefined };
+
+/** When and how often a job is delivered. Durations are rounded up to whole seconds. */
+export interface JobOptions {
+  /** Seconds until the job is due, at most 366 days. Defaults to 0. */
+  delay?: number | undefined;
+  /** The number of deliveries after which a failed job becomes a dead letter, from 1 to 1,000. Defaults to 10. */
+  maxDeliveries?: number | undefined;
+  /** Seconds until the job returns after its first failure. Each further failure doubles the time. Defaults to 5. */
+  backoff?: number | undefined;
+}
+
+export interface EnqueueOptions extends JobOptions, WriteOptions {}
 
 export interface TxnOptions extends WriteOptions, CommentOptions {
   /** The conditions. If absent, `do` always runs. */
@@ -73,6 +95,8 @@ export interface OperationResult {
   readonly entry?: Entry;
   /** The new value, for `add`. */
   readonly sum?: bigint;
+  /** The job's id, for `enqueue`. */
+  readonly id?: string;
 }
 
 /** The outcome of a transaction. */
@@ -129,13 +153,17 @@ export function txnRequest({ when = [], do: operations = [], otherwise = [], req
 
 export async function sendTxn(calls: Calls, request: TxnRequest, options: CallOptions): Promise<TxnResult> {
   const route = writeRoute(someKey(request));
-  const { succeeded, failedConditions, results } = await calls.write("txn", request, options, route);
+  const response = calls.write("txn", request, options, route);
+  announceFinishes(request, response);
+  const { succeeded, failedConditions, results } = await response;
   return { succeeded, failedConditions, results: results.map(operationResult) };
 }
 
-/** One of the keys, by which the transaction is routed. */
+/** One of the keys, by which the transaction is routed. Only the server knows the keys of jobs. */
 function someKey({ conditions, operations, otherwise }: TxnRequest): string | undefined {
-  return conditions[0]?.key ?? (operations[0] ?? otherwise[0])?.kind.value?.key;
+  const keyOf = ({ kind }: OperationMessage): string | undefined => (kind.value as { key?: string } | undefined)?.key;
+  const keyed = operations.find(keyOf) ?? otherwise.find(keyOf);
+  return conditions[0]?.key ?? (keyed && keyOf(keyed));
 }
 
 function operationResult({ kind }: OperationResultMessage): OperationResult {
@@ -148,6 +176,10 @@ function operationResult({ kind }: OperationResultMessage): OperationResult {
       return { deleted: kind.value.deleted };
     case "add":
       return { version: kind.value.version, sum: kind.value.sum };
+    case "enqueue":
+      return { id: kind.value.id };
+    case "finish":
+      return {};
     default:
       return kind.value?.item === undefined ? {} : { entry: new Entry(kind.value.item) };
   }
@@ -177,8 +209,15 @@ function conditionOf(condition: Condition, where: string): MessageInitShape<type
 
 export function operationMessage(operation: Operation, where: string): OperationMessage {
   const given = operation as Members;
-  const kind = only(given, ["put", "get", "delete", "add", "touch", "mergePatch", "jsonPatch"], "an operation");
+  const kind = only(given, ["put", "get", "delete", "add", "touch", "mergePatch", "jsonPatch", "enqueue", "finish"], "an operation");
   checkOptions(where, given, SCHEMAS[`${kind}Operation`]);
+  if (kind === "enqueue") {
+    return create(OperationSchema, { kind: { case: kind, value: enqueueFields(given) } });
+  }
+  if (kind === "finish") {
+    return create(OperationSchema, { kind: { case: kind, value: { claim: claimText(given[kind]) } } });
+  }
+
   const key = keyText(given[kind]);
   switch (kind) {
     case "put":
@@ -189,13 +228,26 @@ export function operationMessage(operation: Operation, where: string): Operation
       return create(OperationSchema, { kind: { case: kind, value: { key, ...touchTtl(given["ttl"]) } } });
     case "mergePatch":
     case "jsonPatch": {
-      const value = only(given, ["value", "text"], "a patch") === "text" ? valueText(given["text"]) : jsonText(given["value"]);
-      const patch = { case: kind === "mergePatch" ? "merge" : kind, value } as const;
+      const patch = { case: kind === "mergePatch" ? "merge" : kind, value: jsonOf(given, "a patch") } as const;
       return create(OperationSchema, { kind: { case: "patch", value: { key, patch, create: given["create"] === true } } });
     }
     default:
       return create(OperationSchema, { kind: { case: kind, value: { key } } });
   }
+}
+
+function enqueueFields(given: Members & JobOptions): MessageInitShape<typeof EnqueueOperationSchema> {
+  return {
+    queue: queueName(given["enqueue"]),
+    value: jsonOf(given, "a job"),
+    delay: optionalSeconds("delay", given.delay) ?? 0,
+    maxDeliveries: optionalUint("maxDeliveries", given.maxDeliveries),
+    backoff: optionalSeconds("backoff", given.backoff),
+  };
+}
+
+function jsonOf(given: Members, what: string): string {
+  return only(given, ["value", "text"], what) === "text" ? valueText(given["text"]) : jsonText(given["value"]);
 }
 
 function contentOf(given: Members): { case: "value"; value: string } | { case: "raw"; value: Uint8Array } {

@@ -1,16 +1,21 @@
 // Views of a client and of a transaction that validate every value with a schema.
 
+import { create } from "@bufbuild/protobuf";
+
+import { ItemSchema } from "../gen/kvstore/v1/kv_pb.js";
 import { pairsOf } from "./arguments.js";
 import { type Cache, type CacheOptions, DECODER, type Decoder } from "./cache.js";
 import type { BatchPutOptions, Entries, GetOptions, PutOptions, RangeOptions, ReadOptions, ScanOptions } from "./client-options.js";
 import type { BaseClient } from "./client.js";
-import type { Entry } from "./entry.js";
+import { Entry } from "./entry.js";
 import { invalid, type KvError } from "./errors.js";
+import type { Job } from "./job.js";
 import { copyEntry, lastRead, rememberRead } from "./last-read.js";
 import { checkOptions, SCHEMAS } from "./options.js";
 import type { DocumentQueryOptions, QueryPage, QueryPageOptions } from "./queries.js";
 import { Codec, type TypedEntry } from "./schema.js";
 import type { ExpiryOptions, Transaction } from "./transact.js";
+import type { EnqueueOptions, JobOptions } from "./txn.js";
 import type { StandardSchema } from "./validator.js";
 import type { FilteredChange, FilteredWatchOptions, PutChange } from "./watch.js";
 
@@ -29,6 +34,8 @@ export interface TypedTransaction<Output, Input = Output> {
    * kept. The result must be awaited if the schema is asynchronous.
    */
   put(key: string, value: Input, options?: ExpiryOptions): Promise<void>;
+  /** Enqueues a valid job on commit. The result must be awaited if the schema is asynchronous. */
+  enqueue(queue: string, value: Input, options?: JobOptions): Promise<void>;
 }
 
 type WithValues<Options> = Omit<Options, "keysOnly">;
@@ -90,6 +97,17 @@ export class TypedClient<Output, Input = Output> {
     return this.#client.batchPutText(new Map(await Promise.all(texts)), options);
   }
 
+  async enqueue(queue: string, value: Input, options: EnqueueOptions = {}): Promise<string> {
+    checkOptions("enqueue", options, SCHEMAS.enqueue);
+    return this.#client.enqueueText(queue, await this.#codec.encode(queuePrefix(queue), value), options);
+  }
+
+  /** Validates a claimed job, and returns its value. */
+  async decodeJob({ queue, text }: Job): Promise<Output> {
+    const item = create(ItemSchema, { key: queuePrefix(queue), content: { case: "value", value: text } });
+    return (await this.#codec.decode(new Entry(item))).value;
+  }
+
   async get(key: string, options?: GetOptions): Promise<TypedEntry<Output> | undefined> {
     const entry = await this.#client.get(key, options);
     return entry && this.#codec.decode(entry, true);
@@ -149,6 +167,13 @@ export class TypedClient<Output, Input = Output> {
         checkOptions("Transaction.put", options, SCHEMAS.bufferedPut);
         return transaction.update(key, (previous) => this.#codec.encode(key, value, previous), options) ?? Promise.resolve();
       },
+
+      enqueue: (queue, value, options = {}) => {
+        checkOptions("Transaction.enqueue", options, SCHEMAS.bufferedEnqueue);
+        const text = this.#codec.encode(queuePrefix(queue), value);
+        const enqueue = (encoded: string): void => transaction.enqueueText(queue, encoded, options);
+        return typeof text === "string" ? Promise.resolve(enqueue(text)) : transaction.track("enqueue", queue, text.then(enqueue));
+      },
     };
   }
 
@@ -168,4 +193,9 @@ export class TypedClient<Output, Input = Output> {
       yield this.#codec.decode(entry);
     }
   }
+}
+
+/** A mismatch of a job names this prefix as its key, because only the server knows the job's own key. */
+function queuePrefix(queue: string): string {
+  return `.queues/${queue}/`;
 }

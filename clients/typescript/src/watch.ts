@@ -12,6 +12,7 @@ import { Attempts, backoffMs, retryable, type Calls, type Place } from "./calls.
 import { queryOf, type FieldTest } from "./documents.js";
 import { Entry } from "./entry.js";
 import { cancelled, failureOf, invalid, KvError } from "./errors.js";
+import type { FeedChange } from "./feed-types.js";
 import { markPartial } from "./last-read.js";
 import { StallDetector } from "./stall.js";
 import { Stream } from "./stream.js";
@@ -108,8 +109,8 @@ const SILENCE_MAX_MS = 90_000;
  */
 const BEGIN_MS = 1_000_000;
 
-/** Applies the change to `mirror`, a local copy of the watched keys. */
-export function applyChange(mirror: Map<string, Entry>, change: FilteredChange): void {
+/** Applies the change to `mirror`, a local copy of the keys of a watch or a feed. */
+export function applyChange(mirror: Map<string, Entry>, change: FilteredChange | FeedChange): void {
   switch (change.kind) {
     case "put":
       mirror.set(change.key, change.entry);

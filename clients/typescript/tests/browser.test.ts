@@ -17,7 +17,8 @@ import { suite } from "./suite.js";
 const { serve } = (await import(new URL("../../examples/serve.mjs", import.meta.url).href)) as {
   serve(port: number, more: Record<string, string>): Promise<Server>;
 };
-const site = (await serve(0, { "/kit": "../tests/kit.html", "/cases.js": "../dist/tests/cases.js" })).unref();
+const RUNNER = ["cases", "case-fields", "case-queues-feeds"].map((name) => [`/${name}.js`, `../dist/tests/${name}.js`]);
+const site = (await serve(0, { "/kit": "../tests/kit.html", ...Object.fromEntries(RUNNER) })).unref();
 const PORT = (site.address() as AddressInfo).port;
 const ORIGIN = `http://127.0.0.1:${PORT}`;
 

@@ -1,5 +1,5 @@
-// Runs one case of ../conformance against a client. This file has no imports, so that it runs unchanged in Node and in
-// the browser.
+// Runs one case of ../conformance against a client. The files `case*.ts` import no other code, so that they run unchanged
+// in Node and in the browser.
 
 import type { aggregate, AggregateGroup, FieldTotals } from "../src/aggregate.js";
 import type { BaseClient } from "../src/client.js";
@@ -13,6 +13,8 @@ import type { StandardSchema } from "../src/validator.js";
 import type { Transaction } from "../src/transact.js";
 import type { Condition, Operation, OperationResult } from "../src/txn.js";
 import type { typed, TypedClient } from "../src/typed.js";
+import { camelCase, fields, snakeCase, type Fields, type Json } from "./case-fields.js";
+import { performFeeds, performQueues, type QueueAndFeedFunctions } from "./case-queues-feeds.js";
 
 export interface Case {
   name: string;
@@ -22,14 +24,11 @@ export interface Case {
 }
 
 /** The functions of the entry point under test. */
-export interface Functions {
+export interface Functions extends QueueAndFeedFunctions {
   aggregate: typeof aggregate;
   keyHistory: typeof keyHistory;
   typed: typeof typed;
 }
-
-type Json = unknown;
-type Fields = Record<string, Json>;
 
 /** Runs the steps in order. Throws an Error that describes the failed step. */
 export async function runCase(client: BaseClient, { steps }: Case, functions: Functions): Promise<void> {
@@ -163,7 +162,11 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
     case "stats":
       return snakeCase(await client.stats());
     default:
-      return performHistory(functions.keyHistory(client), op, given);
+      return (
+        (await performQueues(client, op, given, functions)) ??
+        (await performFeeds(functions.changeFeeds(client), op, given)) ??
+        performHistory(functions.keyHistory(client), op, given)
+      );
   }
 }
 
@@ -218,10 +221,6 @@ function versionResult({ entry, time, ...rest }: KeyVersion): Fields {
   return { ...snakeCase(rest), ...(entry && fields(entry)), deleted: entry === undefined, time_ms: time.getTime() };
 }
 
-function camelCase(given: Fields): Fields {
-  return Object.fromEntries(Object.entries(given).map(([name, value]) => [name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase()), value]));
-}
-
 function groupResult({ text, count, fields }: AggregateGroup): Fields {
   const totals = Object.entries(fields).map(([pointer, each]) => [pointer, totalsResult(each)]);
   return { value: text, count, fields: Object.fromEntries(totals) };
@@ -230,10 +229,6 @@ function groupResult({ text, count, fields }: AggregateGroup): Fields {
 function totalsResult({ min, max, ...rest }: FieldTotals): Fields {
   const isTime = rest.sum === undefined;
   return { ...rest, minimum: isTime ? JSON.stringify(min) : min, maximum: isTime ? JSON.stringify(max) : max };
-}
-
-function snakeCase(result: object): Fields {
-  return Object.fromEntries(Object.entries(result).map(([name, value]) => [name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`), value]));
 }
 
 /** Substitutes saved values in `value`. */
@@ -297,6 +292,12 @@ function operation({ op, key, merge, json_patch, ...rest }: Fields): Operation {
         : { mergePatch: key as string, text: merge as string, ...rest };
     case "delete":
       return { delete: key as string };
+    case "enqueue": {
+      const { queue, value, ...options } = rest;
+      return { enqueue: queue as string, text: value as string, ...camelCase(options) };
+    }
+    case "finish":
+      return { finish: rest["claim"] as string };
     default:
       return { get: key as string };
   }
@@ -398,10 +399,6 @@ async function readTyped(client: BaseClient, people: TypedClient<Json>, key: str
       }
   }
   throw new Error(`there is no typed read through ${through}`);
-}
-
-function fields({ key, text, raw, version, ttl, lease }: Entry): Fields {
-  return { key, value: text, raw_base64: raw?.toBase64(), version, ttl, lease };
 }
 
 function listed(entries: Entry[]): Fields {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 
-import { aggregate, Client, keyHistory, typed } from "../src/node.js";
+import { aggregate, changeFeeds, Client, jobQueues, keyHistory, PermanentError, typed } from "../src/node.js";
 import { runCase } from "./cases.js";
 import { suite } from "./suite.js";
 
@@ -33,7 +33,7 @@ for (const [transport, endpoints] of [
     after(() => client.close());
     for (const [file, cases] of suite()) {
       for (const each of cases) {
-        test(`${file}: ${each.name}`, () => runCase(client, each, { aggregate, keyHistory, typed }));
+        test(`${file}: ${each.name}`, () => runCase(client, each, { aggregate, changeFeeds, jobQueues, keyHistory, PermanentError, typed }));
       }
     }
   });

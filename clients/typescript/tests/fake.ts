@@ -15,7 +15,7 @@ import { type Code, ConnectError, type HandlerContext, type ServiceImpl } from "
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 
 import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_details_pb.js";
-import { AggregationService, HistoryService, KvService, PipelineService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
+import { AggregationService, FeedService, HistoryService, KvService, PipelineService, QueryService, QueueService } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Clock } from "../src/calls.js";
 import { grpc, grpcWeb } from "../src/channels.js";
 import type { ClientOptions } from "../src/client-options.js";
@@ -28,6 +28,8 @@ export type Handlers = Partial<
     ServiceImpl<typeof QueryService> &
     ServiceImpl<typeof HistoryService> &
     ServiceImpl<typeof AggregationService> &
+    ServiceImpl<typeof QueueService> &
+    ServiceImpl<typeof FeedService> &
     ServiceImpl<typeof PipelineService>
 >;
 
@@ -54,6 +56,8 @@ export async function fake(
       router.service(KvService, handlers);
       router.service(HistoryService, handlers);
       router.service(AggregationService, handlers);
+      router.service(QueueService, handlers);
+      router.service(FeedService, handlers);
       router.service(PipelineService, handlers);
       // Without query handlers, the fake lacks the whole service.
       if (QueryService.methods.some(({ localName }) => localName in handlers)) {

@@ -6,7 +6,7 @@ import { test } from "node:test";
 import type { Transport } from "@connectrpc/connect";
 
 import { Client as BrowserClient } from "../src/browser.js";
-import { Client, KvError, type Transaction } from "../src/node.js";
+import { changeFeeds, Client, jobQueues, KvError, type Transaction } from "../src/node.js";
 
 /** Passes a value without type checks, as plain JavaScript does. */
 const untyped = (value: unknown): never => value as never;
@@ -57,6 +57,8 @@ const METHODS: Record<Methods, (kv: Client, options: never) => unknown> = {
   batchGet: (kv, options) => kv.batchGet(["a"], options),
   txn: (kv, options) => kv.txn(options),
   transact: (kv, options) => kv.transact((t) => t.put("a", 1), options),
+  enqueue: (kv, options) => kv.enqueue("q", 1, options),
+  enqueueText: (kv, options) => kv.enqueueText("q", "1", options),
   range: (kv, options) => kv.range(options).next(),
   scan: (kv, options) => kv.scan(options).next(),
   watch: (kv, options) => kv.watch(options).next(),
@@ -95,6 +97,20 @@ const OTHER_CALLS: Record<string, (kv: Client, options: never) => unknown> = {
   "Transaction.put": (kv, options) => kv.transact((t) => t.put("a", 1, options)),
   "Transaction.putText": (kv, options) => kv.transact((t) => t.putText("a", "1", options)),
   "Transaction.putRaw": (kv, options) => kv.transact((t) => t.putRaw("a", bytes, options)),
+  "Transaction.enqueue": (kv, options) => kv.transact((t) => t.enqueue("q", 1, options)),
+  "Transaction.enqueueText": (kv, options) => kv.transact((t) => t.enqueueText("q", "1", options)),
+  claimJobs: (kv, options) => jobQueues(kv).claimJobs("q", options),
+  renewClaims: (kv, options) => jobQueues(kv).renewClaims(["c"], options),
+  failJob: (kv, options) => jobQueues(kv).failJob("c", "failed", options),
+  retryDeadJobs: (kv, options) => jobQueues(kv).retryDeadJobs("q", options),
+  listQueues: (kv, options) => jobQueues(kv).listQueues(options).next(),
+  work: (kv, options) => jobQueues(kv).work("q", () => undefined, options),
+  createFeed: (kv, options) => changeFeeds(kv).createFeed("f", options),
+  deleteFeed: (kv, options) => changeFeeds(kv).deleteFeed("f", options),
+  listFeeds: (kv, options) => changeFeeds(kv).listFeeds(options),
+  readFeed: (kv, options) => changeFeeds(kv).readFeed("f", 1n, options),
+  acknowledgeFeed: (kv, options) => changeFeeds(kv).acknowledgeFeed("f", 1n, "t", options),
+  consume: (kv, options) => changeFeeds(kv).consume("f", () => undefined, options),
 };
 
 for (const [name, call] of Object.entries({ ...METHODS, ...OTHER_CALLS })) {
@@ -154,6 +170,9 @@ const INVALID: [string, Methods, object, RegExp][] = [
   ["a misspelled test of a condition", "txn", { when: [{ key: "a", exist: true }] }, /did you mean "exists"/],
   ["a condition on an operation", "txn", { do: [{ put: "a", value: 1, ifVersion: 0n }] }, /do\[0\].*unknown option "ifVersion"/],
   ["a ttl on delete", "txn", { otherwise: [{ get: "a" }, { delete: "a", ttl: 1 }] }, /otherwise\[1\].*unknown option "ttl"/],
+  ["a job of raw bytes", "txn", { do: [{ enqueue: "q", raw: bytes }] }, /unknown option "raw"/],
+  ["a negative delay", "enqueue", { delay: -0.5 }, /delay is -0.5/],
+  ["a finish without a claim", "txn", { do: [{ finish: { id: "1" } }] }, /a claim must be a string/],
   ["a touch without a ttl", "txn", { do: [{ touch: "a" }] }, /ttl is undefined/],
   ["a lease id that is a number", "put", { lease: 1 }, /must be a bigint/],
   ["an unknown comparison", "count", { filter: [{ pointer: "", op: "=", value: 1 }] }, /allowed values are ==/],

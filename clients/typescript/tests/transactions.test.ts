@@ -108,7 +108,7 @@ test("txn sends conditions and both lists", async () => {
     { key: "c", by: 1n },
     { key: "d", by: -3n },
   ]);
-  assert.deepEqual(request?.otherwise.map(({ kind }) => [kind.case, kind.value?.key]), [["delete", "a"], ["get", "b"]]);
+  assert.deepEqual(request?.otherwise.map(({ kind }) => [kind.case, (kind.value as { key: string }).key]), [["delete", "a"], ["get", "b"]]);
   assert.equal(request?.requestId, "mine");
 
   assert.deepEqual([done.succeeded, done.failedConditions], [false, [1, 4]]);
@@ -171,7 +171,7 @@ test("function runs again when a key has changed", async () => {
   assert.equal(version, 3n);
   const versions = at.sent.map(({ conditions }) => Object.fromEntries(conditions.map(({ key, test }) => [key, test.value])));
   assert.deepEqual(versions, [1n, 2n, 3n].map((a) => ({ a, none: 0n })));
-  assert.deepEqual(at.sent[0]?.operations.map(({ kind }) => [kind.case, kind.value?.key]), [["put", "a"], ["delete", "b"]]);
+  assert.deepEqual(at.sent[0]?.operations.map(({ kind }) => [kind.case, (kind.value as { key: string }).key]), [["put", "a"], ["delete", "b"]]);
   assert.equal(new Set(at.sent.map(({ requestId }) => requestId)).size, 3);
   assert.deepEqual(at.clock.sleeps, [5, 10]);
 });
