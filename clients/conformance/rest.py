@@ -308,6 +308,49 @@ class Rest:
             purged, token = purged + page["purged"], page["nextPageToken"]
         return {"purged": purged}
 
+    def enqueue(self, request_id: str | None = None, **operation: Any) -> dict[str, Any]:
+        return self.txn(do=[{"op": "enqueue", **operation}], request_id=request_id)["results"][0]
+
+    def claim_jobs(self, **request: Any) -> dict[str, Any]:
+        jobs = [snake_case(job) | {"time_ms": int(job["timeMs"])} for job in self.post("queues/claim", request)["jobs"]]
+        return {"items": jobs, "count": len(jobs)}
+
+    def renew_claims(self, **request: Any) -> Any:
+        return self.post("queues/renew", request)
+
+    def fail_job(self, message: str, **request: Any) -> Any:
+        return self.post("queues/fail", request | {"error": message})
+
+    def retry_dead_jobs(self, **request: Any) -> dict[str, Any]:
+        retried, token = 0, None
+        while token != "":
+            page = self.post("queues/retry", request | {"pageToken": token})
+            retried, token = retried + page["retried"], page["nextPageToken"]
+        return {"retried": retried}
+
+    def list_queues(self, queue: str) -> dict[str, Any]:
+        (found,) = [each for page in self.pages("/api/v1/queues", {"queue": queue}) for each in page["queues"]]
+        return snake_case(found)
+
+    def create_feed(self, **request: Any) -> Any:
+        return self.post("feeds/create", request)
+
+    def delete_feed(self, name: str) -> Any:
+        return self.post("feeds/delete", {"name": name})
+
+    def list_feeds(self, name: str) -> dict[str, Any]:
+        for feed in self.json("GET", "/api/v1/feeds")["feeds"]:
+            if feed["name"] == name:
+                return integers(snake_case(feed | {field: int(feed[field]) for field in ("maxBytes", "lagBytes")}))
+        return {"missing": True}
+
+    def read_feed(self, **request: Any) -> dict[str, Any]:
+        batch = self.post("feeds/read", request)
+        return batch | listed(sorted(map(feed_change, batch["changes"]), key=lambda change: change["key"]))
+
+    def acknowledge_feed(self, **request: Any) -> Any:
+        return self.post("feeds/acknowledge", request)
+
     def stats(self):
         return snake_case(self.json("GET", "/api/v1/kv/stats"))
 
@@ -347,7 +390,7 @@ def operation_result(kind: str, result: dict) -> dict:
         return item(result["item"]) if "item" in result else {"missing": True}
     if kind == "add":
         result["sum"] = int(result["sum"])
-    return result if kind == "delete" else integers(result)
+    return result if kind in ("delete", "enqueue") else integers(result)
 
 
 def integers(message: dict) -> dict:
@@ -357,6 +400,10 @@ def integers(message: dict) -> dict:
 
 def key_version(message: dict[str, Any]) -> dict[str, Any]:
     return item(snake_case(message)) | {"operation": message["operation"].removeprefix("HISTORY_OPERATION_").lower()}
+
+
+def feed_change(message: dict[str, Any]) -> dict[str, Any]:
+    return message["item"] | {"kind": message["kind"].removeprefix("EVENT_KIND_").lower(), "time_ms": message["timeMs"]}
 
 
 def item(message: dict) -> dict:

@@ -1,7 +1,8 @@
 """Generates the blocking client's modules from their asyncio sources. Run it through `./generate`.
 
 The rules are regular expressions, applied in order, because docstrings must be translated too. Code that differs in
-more than syntax and names belongs in the hand-written `_transport` and `_session` modules and their `_aio` versions.
+more than syntax and names belongs in the hand-written `_transport` and `_session` modules and their `_aio` versions,
+or in `_tasks`.
 """
 
 import re
@@ -10,6 +11,9 @@ import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parent / "src" / "kvstore"
+
+HANDLER_RULES = {r"\bAwaitable\[object\]": "object"}
+LOOP_RULES = HANDLER_RULES | {r"\bLoop(?=[A-Z])": "Thread"}
 
 #: The rules of each module, which run before the common rules. Each rule must match.
 MODULE_RULES = {
@@ -28,6 +32,8 @@ MODULE_RULES = {
         # The constructor of the blocking cache loads it.
         r"\._load\(\)": "",
     },
+    "_consumer_loop.py": LOOP_RULES,
+    "_feed_methods.py": HANDLER_RULES,
     "_history_methods.py": {},
     "_lock.py": {
         r"for asyncio": "for the blocking client",
@@ -35,12 +41,14 @@ MODULE_RULES = {
         r"\bAwaitable\[T\]": "T",
     },
     "_query_methods.py": {},
+    "_queue_methods.py": HANDLER_RULES,
     "_session_operations.py": {
         r"(?=from collections\.abc )": "from concurrent.futures import Future\n",
         r"\) -> ([^:]+):": r") -> Future[\1]:",
         r"\bReturns ": "Returns a future of ",
         r", or `None`": ", or of `None`",
     },
+    "_worker_loop.py": LOOP_RULES,
 }
 
 COMMON_RULES = {

@@ -64,6 +64,7 @@ class Fake(
     kv_pb2_grpc.AggregationServiceServicer,
     kv_pb2_grpc.PastStateServiceServicer,
     kv_pb2_grpc.PipelineServiceServicer,
+    kv_pb2_grpc.QueueServiceServicer,
 ):
     """One endpoint. Handles calls with `acts` in order, repeating the last."""
 
@@ -91,6 +92,7 @@ class Fake(
         kv_pb2_grpc.add_AggregationServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_PastStateServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_PipelineServiceServicer_to_server(self, self._server)
+        kv_pb2_grpc.add_QueueServiceServicer_to_server(self, self._server)
         health: Any = grpc.unary_unary_rpc_method_handler(self._health)
         handlers = grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": health})
         self._server.add_generic_rpc_handlers((handlers,))
@@ -132,6 +134,7 @@ class Fake(
     Touch = Patch = Count = GrantLease = RenewLeases = RevokeLease = GetLease = ListLeases = Put
     Query = Aggregate = CreateIndex = ListIndexes = DropIndex = Put
     EnableHistory = ListHistoryPolicies = ListVersions = PlanRollback = Rollback = ReadAt = PurgeHistory = Put
+    ClaimJobs = Put
 
     def GetRing(self, request: Any, context: Any) -> Any:  # noqa: N802
         with self._lock:

@@ -18,6 +18,7 @@ from typing import Any
 
 import client_steps
 import pytest
+import queue_steps
 from client_steps import settled
 
 import kvstore
@@ -186,6 +187,8 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any]) -> dict[str
             return await getattr(client_steps, op)(keys, **arguments)
         case "read_typed":
             return await client_steps.read_typed(client, keys, **arguments)
+        case _ if op in queue_steps.STEPS:
+            return await queue_steps.perform(client, op, arguments)
         case "stats":
             stats = await settled(client.stats())
             return {name: getattr(stats, name) for name in ("keys", "bytes", "uptime_seconds")}
@@ -289,6 +292,8 @@ def operation(given: dict[str, Any]) -> Any:
             return kvstore.put_raw(raw=base64.b64decode(given.pop("raw_base64")), **given)
         case "put":
             return kvstore.put_text(text=given.pop("value"), **given)
+        case "enqueue":
+            return kvstore.enqueue_text(text=given.pop("value"), **given)
         case "touch":
             return kvstore.touch(given["key"], given.get("ttl"))
         case "patch":
@@ -322,7 +327,7 @@ def operation_result(result: OperationResult) -> dict[str, Any]:
         return fields(result.entry)
     if result == OperationResult():
         return {"missing": True}
-    return {"version": result.version, "deleted": result.deleted, "sum": result.sum}
+    return {"version": result.version, "deleted": result.deleted, "sum": result.sum, "id": result.job_id}
 
 
 async def raise_together(client: Any, key: str, callers: int, times: int) -> None:

@@ -15,6 +15,7 @@ from kvstore._aio_session import AsyncSession
 from kvstore._cache import AsyncCache, Cache
 from kvstore._client import Client
 from kvstore._entry import Entry
+from kvstore._feeds import FeedBatch, FeedChange, FeedInfo
 from kvstore._field_expressions import as_time, descending, each, nocase
 from kvstore._fields import (
     Comparison,
@@ -30,11 +31,13 @@ from kvstore._fields import (
 )
 from kvstore._history import HistoryOperation, HistoryPolicy, KeyVersion
 from kvstore._hook import CallHook
+from kvstore._jobs import Job
 from kvstore._keep_alive import AsyncLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Leadership, Lock
 from kvstore._operations import Consistency, ShardStats, Stats
 from kvstore._queries import IndexInfo, QueryPage, QueryPlan
+from kvstore._queues import QueueInfo
 from kvstore._rollback import RollbackPlan, RollbackStep
 from kvstore._session import Session
 from kvstore._transact import AsyncTransaction, Transaction
@@ -44,7 +47,10 @@ from kvstore._txn import (
     absent,
     add,
     delete,
+    enqueue,
+    enqueue_text,
     exists,
+    finish,
     get,
     has_field,
     has_lease,
@@ -64,9 +70,11 @@ from kvstore._txn import (
 )
 from kvstore._watch import Change, ChangeKind
 from kvstore.errors import (
+    ClaimLost,
     Corruption,
     DeadlineExceeded,
     DecodeError,
+    FeedNotFound,
     FieldNotFound,
     InvalidArgument,
     KeyNotFound,
@@ -76,6 +84,7 @@ from kvstore.errors import (
     OutcomeUnknown,
     Overloaded,
     PatchFailed,
+    PermanentFailure,
     PermissionDenied,
     QuotaExceeded,
     Unauthenticated,
@@ -100,6 +109,7 @@ __all__ = [
     "CallHook",
     "Change",
     "ChangeKind",
+    "ClaimLost",
     "Client",
     "Comparison",
     "Consistency",
@@ -108,12 +118,17 @@ __all__ = [
     "DecodeError",
     "Election",
     "Entry",
+    "FeedBatch",
+    "FeedChange",
+    "FeedInfo",
+    "FeedNotFound",
     "FieldNotFound",
     "FieldTotals",
     "HistoryOperation",
     "HistoryPolicy",
     "IndexInfo",
     "InvalidArgument",
+    "Job",
     "KeyNotFound",
     "KeyVersion",
     "KvError",
@@ -127,9 +142,11 @@ __all__ = [
     "OutcomeUnknown",
     "Overloaded",
     "PatchFailed",
+    "PermanentFailure",
     "PermissionDenied",
     "QueryPage",
     "QueryPlan",
+    "QueueInfo",
     "QuotaExceeded",
     "RollbackPlan",
     "RollbackStep",
@@ -149,6 +166,8 @@ __all__ = [
     "delete",
     "descending",
     "each",
+    "enqueue",
+    "enqueue_text",
     "exists",
     "field",
     "field_contains",
@@ -159,6 +178,7 @@ __all__ = [
     "field_one_of",
     "field_one_of_text",
     "field_text",
+    "finish",
     "get",
     "has_field",
     "has_lease",

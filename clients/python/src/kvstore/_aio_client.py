@@ -12,9 +12,11 @@ from kvstore import _aio_transport as transport
 from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
+from kvstore._aio_feed_methods import AsyncFeedMethods
 from kvstore._aio_history_methods import AsyncHistoryMethods
 from kvstore._aio_lock import AsyncElection, AsyncLock, acquire
 from kvstore._aio_query_methods import AsyncQueryMethods
+from kvstore._aio_queue_methods import AsyncQueueMethods
 from kvstore._aio_session import AsyncSession
 from kvstore._aio_transport import Interceptor
 from kvstore._arguments import Ttl
@@ -44,7 +46,7 @@ if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceAsyncStub
 
 
-class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
+class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods, AsyncQueueMethods, AsyncFeedMethods):
     """The asyncio version of `Client`, for use on one event loop at a time. Call `close`, or use `async with`.
 
     Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
@@ -102,6 +104,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
         self._binding = LoopBinding(self._endpoints, self._streams)
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
+        self._claims = {}
         if root_certificates is not None and not self._endpoints.secure:
             raise ValueError("root_certificates is for https endpoints, and there is none")
 
@@ -414,7 +417,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
         ttl=30)`. The result is truthy if the conditions held.
         """
         operation = txn(when, do, otherwise, request_id)
-        return await self._run(operation.with_comment(comment), timeout)
+        return await self._commit(operation.with_comment(comment), timeout)
 
     async def transact[T](
         self,
@@ -450,7 +453,7 @@ class AsyncClient(AsyncQueryMethods, AsyncHistoryMethods):
                 return await self.get(key, timeout=runs.time_left())
 
         async def validate(operation: Operation[TxnResult] | None) -> bool:
-            return operation is None or runs.passed(operation, await self._run(operation, runs.time_left()), guard)
+            return operation is None or runs.passed(operation, await self._commit(operation, runs.time_left()), guard)
 
         while True:
             transaction = AsyncTransaction(read, guard)

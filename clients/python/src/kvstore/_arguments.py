@@ -49,18 +49,18 @@ def whole(name: str, value: object, largest: int = U32_MAX) -> int | None:
     return None if value is None else number(name, value, 0, largest)
 
 
-def ttl(value: object) -> int | None:
-    """Validates a time to live, and rounds it up to whole seconds so that the key never expires early."""
+def ttl(value: object, name: str = "ttl") -> int | None:
+    """Validates a time to live or another duration, and rounds it up to whole seconds so that it never ends early."""
     if isinstance(value, timedelta):
         value = value.total_seconds()
     if isinstance(value, float):
         if not 0 <= value <= U32_MAX:
-            raise ValueError(f"ttl is {value} seconds; it must be above 0 and at most {U32_MAX}")
+            raise ValueError(f"{name} is {value} seconds; it must be from 0 to {U32_MAX}")
         return math.ceil(value)
     try:
-        return whole("ttl", value)
+        return whole(name, value)
     except TypeError:
-        raise wrong_type("ttl", "a number of seconds or a timedelta", value) from None
+        raise wrong_type(name, "a number of seconds or a timedelta", value) from None
 
 
 def required_ttl(value: object) -> int:

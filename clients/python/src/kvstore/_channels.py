@@ -21,11 +21,13 @@ from kvstore._security import Security
 from kvstore._streams import STREAMS_PER_CHANNEL
 from kvstore.v1.kv_pb2_grpc import (
     AggregationServiceStub,
+    FeedServiceStub,
     HistoryServiceStub,
     KvServiceStub,
     PastStateServiceStub,
     PipelineServiceStub,
     QueryServiceStub,
+    QueueServiceStub,
 )
 
 #: A gRPC channel argument.
@@ -96,6 +98,8 @@ class Stub(
     AggregationServiceStub,
     PastStateServiceStub,
     PipelineServiceStub,
+    QueueServiceStub,
+    FeedServiceStub,
 ):
     """The methods of all key services on one channel, and its pipeline."""
 

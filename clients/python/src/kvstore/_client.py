@@ -18,6 +18,7 @@ from kvstore._cache import Cache
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
 from kvstore._clock import monotonic
 from kvstore._entry import Entry
+from kvstore._feed_methods import FeedMethods
 from kvstore._history_methods import HistoryMethods
 from kvstore._hook import CallHook, HookScope, checked_hook
 from kvstore._keep_alive import BaseLease, Lease
@@ -28,6 +29,7 @@ from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange, OnInval
 from kvstore._operations import UNSET, Consistency, Operation, Pages, Stats, Unset
 from kvstore._pages import Walk
 from kvstore._query_methods import QueryMethods
+from kvstore._queue_methods import QueueMethods
 from kvstore._renewal import ConnectLimit
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
@@ -44,7 +46,7 @@ if TYPE_CHECKING:
     from kvstore.v1.kv_pb2_grpc import KvServiceStub
 
 
-class Client(QueryMethods, HistoryMethods):
+class Client(QueryMethods, HistoryMethods, QueueMethods, FeedMethods):
     """A thread-safe kvstore client that connects on first use. Call `close`, or use it as a context manager.
 
     Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
@@ -101,6 +103,7 @@ class Client(QueryMethods, HistoryMethods):
         self._streams = StreamPool(connect.for_streams, transport.new_stub, directory, limit)
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
+        self._claims = {}
         if root_certificates is not None and not self._endpoints.secure:
             raise ValueError("root_certificates is for https endpoints, and there is none")
 
@@ -412,7 +415,7 @@ class Client(QueryMethods, HistoryMethods):
         ttl=30)`. The result is truthy if the conditions held.
         """
         operation = txn(when, do, otherwise, request_id)
-        return self._run(operation.with_comment(comment), timeout)
+        return self._commit(operation.with_comment(comment), timeout)
 
     def transact[T](
         self, function: Callable[[Transaction], T], *, comment: str | None = None, timeout: float | None = None
@@ -440,7 +443,7 @@ class Client(QueryMethods, HistoryMethods):
                 return self.get(key, timeout=runs.time_left())
 
         def validate(operation: Operation[TxnResult] | None) -> bool:
-            return operation is None or runs.passed(operation, self._run(operation, runs.time_left()), guard)
+            return operation is None or runs.passed(operation, self._commit(operation, runs.time_left()), guard)
 
         while True:
             transaction = Transaction(read, guard)

@@ -46,7 +46,8 @@ HEALTH, SERVING = "/grpc.health.v1.Health/Check", b"\x08\x01"
 def may_hedge(operation: Operation[Any]) -> bool:
     """True if a duplicate is harmless, even if it arrives after the call has returned."""
     if not operation.write:
-        return operation is not GET_RING  # That call has its own failover.
+        # GetRing has its own failover, and a duplicate of a long poll would claim jobs that nothing runs.
+        return operation is not GET_RING and operation.wait is None
     return operation.name in ("renew_leases", "revoke_lease") or bool(getattr(operation.request, "request_id", ""))
 
 

@@ -218,7 +218,8 @@ def _seconds(name: str, value: int | timedelta | None) -> int | None:
     return arguments.whole(name, math.ceil(value.total_seconds()) if isinstance(value, timedelta) else value)
 
 
-def _time(ms: int) -> datetime:
+def from_unix_ms(ms: int) -> datetime:
+    """Converts a time of the server to UTC."""
     return _EPOCH + ms * _MILLISECOND
 
 
@@ -228,12 +229,12 @@ def _policy(message: kv_pb2.HistoryPolicy) -> HistoryPolicy:
         versions=message.versions,
         keep=timedelta(seconds=message.keep_seconds),
         ready=message.ready,
-        earliest=_time(message.earliest_ms) if message.HasField("earliest_ms") else None,
+        earliest=from_unix_ms(message.earliest_ms) if message.HasField("earliest_ms") else None,
         size_bytes=message.size_bytes if message.HasField("size_bytes") else None,
         pattern=message.pattern,
         delimiter=message.delimiter,
-        grace_until=_time(message.grace_until_ms) if message.HasField("grace_until_ms") else None,
-        consistent_since=_time(message.consistent_since_ms) if message.HasField("consistent_since_ms") else None,
+        grace_until=from_unix_ms(message.grace_until_ms) if message.HasField("grace_until_ms") else None,
+        consistent_since=from_unix_ms(message.consistent_since_ms) if message.HasField("consistent_since_ms") else None,
     )
 
 
@@ -243,7 +244,7 @@ def _key_version(message: kv_pb2.KeyVersion) -> KeyVersion:
         version=message.version,
         entry=None if message.deleted else entry(message),
         operation=_OPERATIONS.get(message.operation, "unknown"),
-        time=_time(message.time_ms),
+        time=from_unix_ms(message.time_ms),
         user=message.user,
         comment=message.comment,
         previous_version=message.previous_version or None,

@@ -34,6 +34,9 @@ _STALE, _PINNED = _CONSISTENCY["stale"], (_CONSISTENCY["lease"], _CONSISTENCY["s
 #: The replicas of a shard that may receive a call's first attempt. See `Router.spreading`.
 RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
 
+#: The server's default for the `wait` of a long poll.
+DEFAULT_WAIT_SECONDS = 30
+
 
 class Unset(Enum):
     """The default of an argument for which `None` does not mean that it is absent."""
@@ -116,6 +119,8 @@ class Operation[T]:
     missing: str | None = None
     #: True if the transport must assign the request id, which may then be sequenced.
     needs_id: bool = False
+    #: For a long poll, the seconds for which the node may hold each attempt.
+    wait: int | None = None
 
     def with_comment(self, comment: str | None) -> Operation[T]:
         """Adds a comment for the key history to a write's request, unless the comment is `None`."""

@@ -19,6 +19,8 @@ UNREACHABLE_SECONDS = 0.9
 #: The longest initial wait for a silent endpoint when there is another one to try.
 STALL_MAX_SECONDS = 10.0
 
+_RECORDED = {"VERSION_MISMATCH", "KEY_NOT_FOUND", "FIELD_NOT_FOUND", "LEASE_NOT_FOUND", "PATCH_FAILED", "CLAIM_LOST"}
+
 
 def may_be_retried(error: KvError) -> bool:
     """True if a retry is safe and may succeed.
@@ -34,7 +36,7 @@ def settles(error: KvError) -> bool:
 
     The shard records these errors under the request id. After any other, a delayed attempt may still be applied.
     """
-    return error.reason in {"VERSION_MISMATCH", "KEY_NOT_FOUND", "FIELD_NOT_FOUND", "LEASE_NOT_FOUND", "PATCH_FAILED"}
+    return error.reason in _RECORDED
 
 
 class StallLimit:
@@ -141,3 +143,22 @@ class Attempts:
         if self._unreachable is None or len(self._unreachable) < self._endpoints:
             return math.inf
         return self._begun + UNREACHABLE_SECONDS - self._clock()
+
+
+class LongPollAttempts(Attempts):
+    """The attempts of a call that waits at the node. Each attempt gets the whole `wait` in addition to the timeout."""
+
+    def __init__(self, timeout: float, wait: float, *, endpoints: int) -> None:
+        super().__init__(timeout, endpoints=endpoints)
+        self._wait = wait
+        self._sent = self._begun
+
+    def limit(self) -> float:
+        """See `Attempts`."""
+        self._sent = self._clock()
+        return self.time_left() + self._wait
+
+    def wait_after(self, error: KvError, asked: int | str = 0) -> float:
+        """See `Attempts`. The time that the attempt has waited at the node does not count against the deadline."""
+        self._deadline += min(self._clock() - self._sent, self._wait)
+        return super().wait_after(error, asked)

@@ -19,6 +19,7 @@ from kvstore import _txn as txn
 from kvstore._arguments import Ttl
 from kvstore._clock import monotonic
 from kvstore._entry import Entry, inherit_types, text_to_put
+from kvstore._jobs import Job
 from kvstore._operations import Operation
 from kvstore._txn import TxnResult
 from kvstore.errors import DeadlineExceeded, KeyNotFound, KvError, VersionMismatch, lock_lost
@@ -46,6 +47,8 @@ class Writes:
         self._writes: dict[str, kv_pb2.Operation] = {}
         #: The sum of the adds to each key, by pointer. A key is never in both `_writes` and `_adds`.
         self._adds: dict[str, dict[str | None, kv_pb2.Operation]] = {}
+        #: The enqueues and finishes, in their order.
+        self._jobs: list[kv_pb2.Operation] = []
         #: The entry that a `put` of each key updates: the last that `get` returned, unless the key was replaced since.
         self._bases: dict[str, Entry] = {}
         #: The last read that failed. The function may have caught the error and treated the key as missing.
@@ -123,16 +126,52 @@ class Writes:
             self._check_open(key)
             self._replace(key, txn.delete(key), is_update=False)
 
+    def enqueue(
+        self,
+        queue: str,
+        value: object,
+        *,
+        delay: Ttl | None = None,
+        max_deliveries: int | None = None,
+        backoff: Ttl | None = None,
+    ) -> None:
+        """Adds a job to a queue on commit, like `Client.enqueue`. The job has no id before the commit."""
+        text = arguments.json_text("value", value)
+        self.enqueue_text(queue, text, delay=delay, max_deliveries=max_deliveries, backoff=backoff)
+
+    def enqueue_text(
+        self,
+        queue: str,
+        text: str,
+        *,
+        delay: Ttl | None = None,
+        max_deliveries: int | None = None,
+        backoff: Ttl | None = None,
+    ) -> None:
+        """Like `enqueue`, but takes already encoded JSON text."""
+        operation = txn.enqueue_text(queue, text, delay=delay, max_deliveries=max_deliveries, backoff=backoff)
+        with self._lock:
+            self._check_open(queue, "queue")
+            self._jobs.append(operation)
+
+    def finish(self, claim: Job | str) -> None:
+        """Removes a claimed job on commit. If the claim has ended, `transact` writes nothing and raises `ClaimLost`."""
+        operation = txn.finish(claim)
+        with self._lock:
+            self._check_open(operation.finish.claim, "claim")
+            if operation not in self._jobs:
+                self._jobs.append(operation)
+
     def _replace(self, key: str, operation: kv_pb2.Operation, *, is_update: bool) -> None:
         self._writes[key] = operation
         self._adds.pop(key, None)
         if not is_update:
             self._bases.pop(key, None)
 
-    def _check_open(self, key: str) -> None:
+    def _check_open(self, name: str, kind: str = "key") -> None:
         if self._finished:
             self._used_late = True
-            raise RuntimeError(f"cannot use key {key!r} because the transaction has ended; {_REMEDY}")
+            raise RuntimeError(f"cannot use {kind} {name!r} because the transaction has ended; {_REMEDY}")
 
     @contextmanager
     def _reading(self, key: str, is_awaited: Callable[[], bool]) -> Iterator[None]:
@@ -155,13 +194,13 @@ class Writes:
             with self._lock:
                 self._pending.remove(is_awaited)
 
-    def _finish(self) -> None:
+    def _close(self) -> None:
         with self._lock:
             self._finished = True
 
     def _check_result(self, result: object) -> None:
         """Rejects a result that still has the function's work to do. Other generators and coroutines are valid."""
-        unused = not (self._found or self._writes or self._adds)
+        unused = not (self._found or self._writes or self._adds or self._jobs)
         if deferred.refers_to(result, self) or (unused and inspect.isawaitable(result)):
             raise deferred.rejection("the transaction function", result)
 
@@ -224,7 +263,7 @@ class Writes:
         if self._guard is not None:
             when.append(self._guard)
         adds = [operation for by_pointer in self._adds.values() for operation in by_pointer.values()]
-        do = [*self._writes.values(), *adds] if well else []
+        do = [*self._writes.values(), *adds, *self._jobs] if well else []
         if do:
             return txn.txn(when, do).with_comment(comment)
         # A single read is consistent without validation.
@@ -249,7 +288,7 @@ class Transaction(Writes):
         try:
             result = function(self)
         finally:
-            self._finish()
+            self._close()
 
         self._check_result(result)
         return result
@@ -277,7 +316,7 @@ class AsyncTransaction(Writes):
                 raise TypeError("the transaction function of an AsyncClient must be an async function, without yield")
             result: T = await body
         finally:
-            self._finish()
+            self._close()
 
         self._check_result(result)
         for _ in range(DETECTION_TURNS):

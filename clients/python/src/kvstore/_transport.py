@@ -24,7 +24,7 @@ from kvstore._operations import GET_RING, Operation, Pages
 from kvstore._outcome import attempt_failed, error_of, unary_succeeded
 from kvstore._pages import Walk
 from kvstore._pipeline import PARSERS
-from kvstore._retry import Attempts
+from kvstore._retry import Attempts, LongPollAttempts
 from kvstore._scan import Scan
 from kvstore._watch import SILENCE_SECONDS, Change, Watching
 from kvstore._watchdog import ThreadWatchdog
@@ -54,8 +54,11 @@ def new_pipelining_stub(channel: grpc.Channel) -> KvServiceStub:
 
 def retry[T](router: ThreadRouter, operation: Operation[T], timeout: float, trace: Trace) -> T:
     """Sends a call until it succeeds or the retry policy gives up."""
-    # Only GetRing is so cheap that a slow response suggests a frozen node.
-    attempts = Attempts(timeout, endpoints=router.endpoint_count, failover=operation is GET_RING)
+    if operation.wait is None:
+        # Only GetRing is so cheap that a slow response suggests a frozen node.
+        attempts = Attempts(timeout, endpoints=router.endpoint_count, failover=operation is GET_RING)
+    else:
+        attempts = LongPollAttempts(timeout, operation.wait, endpoints=router.endpoint_count)
     id_slot = router.request_ids.assign(operation.request) if operation.needs_id else None
     key = operation.key
     stub: Any

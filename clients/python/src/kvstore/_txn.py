@@ -7,6 +7,7 @@ from typing import cast
 from kvstore import _arguments as arguments
 from kvstore._arguments import Ttl
 from kvstore._entry import Entry, entry, merged_text
+from kvstore._jobs import Job
 from kvstore._operations import Operation, new_request_id, version_read
 from kvstore.v1 import kv_pb2
 
@@ -23,6 +24,8 @@ class OperationResult:
     entry: Entry | None = None
     #: The new value, for `add`.
     sum: int | None = None
+    #: The id of the new job, for `enqueue`.
+    job_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,6 +204,48 @@ def add(key: str, by: int = 1, *, pointer: str | None = None, ttl: Ttl | None = 
     )
 
 
+def enqueue(
+    queue: str,
+    value: object,
+    *,
+    delay: Ttl | None = None,
+    max_deliveries: int | None = None,
+    backoff: Ttl | None = None,
+) -> kv_pb2.Operation:
+    """Adds a job to a queue, like `Client.enqueue`."""
+    text = arguments.json_text("value", value)
+    return enqueue_text(queue, text, delay=delay, max_deliveries=max_deliveries, backoff=backoff)
+
+
+def enqueue_text(
+    queue: str, text: str, *, delay: Ttl | None = None, max_deliveries: int | None = None, backoff: Ttl | None = None
+) -> kv_pb2.Operation:
+    """Like `enqueue`, but takes already encoded JSON text."""
+    operation = kv_pb2.EnqueueOperation(
+        queue=arguments.text("queue", queue),
+        value=arguments.text("text", text),
+        delay=arguments.ttl(delay, "delay") or 0,
+        max_deliveries=arguments.whole("max_deliveries", max_deliveries),
+        backoff=arguments.ttl(backoff, "backoff"),
+    )
+    return kv_pb2.Operation(enqueue=operation)
+
+
+def finish(claim: Job | str) -> kv_pb2.Operation:
+    """Removes a claimed job, given the job or its claim. If the claim has ended, the transaction raises `ClaimLost`.
+
+    It is allowed only in `do`, and only if `otherwise` writes nothing.
+    """
+    return kv_pb2.Operation(finish=kv_pb2.FinishOperation(claim=claim_of(claim)))
+
+
+def claim_of(given: object) -> str:
+    """Validates a job or a claim, and returns the claim."""
+    if not isinstance(given, (Job, str)):
+        raise arguments.wrong_type("claim", "a Job or str", given)
+    return arguments.text("claim", given.claim if isinstance(given, Job) else given)
+
+
 def txn(
     when: Iterable[TxnCondition],
     do: Iterable[TxnOperation],
@@ -243,9 +288,11 @@ def _some_key(request: kv_pb2.TxnRequest) -> str | None:
     """Returns one of the keys, by which the transaction is routed."""
     if request.conditions:
         return request.conditions[0].key
-    operations = request.operations or request.otherwise
-    kind = operations[0].WhichOneof("kind") if operations else None
-    return None if kind is None else str(getattr(operations[0], kind).key)
+    for operation in request.operations or request.otherwise:
+        # The server chooses the keys of jobs.
+        if (kind := operation.WhichOneof("kind")) not in (None, "enqueue", "finish"):
+            return str(getattr(operation, kind).key)
+    return None
 
 
 def _result(answer: kv_pb2.TxnResponse) -> TxnResult:
@@ -264,5 +311,9 @@ def _operation_result(result: kv_pb2.OperationResult) -> OperationResult:
             return OperationResult(deleted=result.delete.deleted)
         case "add":
             return OperationResult(version=result.add.version, sum=result.add.sum)
+        case "enqueue":
+            return OperationResult(job_id=result.enqueue.id)
+        case "finish":
+            return OperationResult()
         case _:
             return OperationResult(entry=entry(result.get.item) if result.get.HasField("item") else None)

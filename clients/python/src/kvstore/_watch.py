@@ -31,7 +31,7 @@ DOUBLINGS_MAX = 10
 #: "unmatched" is a put whose value fails the watch's filter, so a cache must drop the key.
 ChangeKind = Literal["put", "deleted", "expired", "unmatched", "reset", "progress"]
 
-_KINDS: dict[int, ChangeKind] = {
+KINDS: dict[int, ChangeKind] = {
     kv_pb2.EVENT_KIND_PUT: "put",
     kv_pb2.EVENT_KIND_DELETED: "deleted",
     kv_pb2.EVENT_KIND_EXPIRED: "expired",
@@ -179,7 +179,7 @@ class Watching:
             yield Change("reset", "")
         self._partial = self._state
         for left, event in enumerate(message.events, 1 - len(message.events)):
-            item, kind = event.item, _KINDS[event.kind]
+            item, kind = event.item, KINDS[event.kind]
             place = (item.version, kind == "expired")
             if place > self._told.get(item.key, (-1, False)):
                 self._told[item.key] = place

@@ -92,6 +92,14 @@ class LockLost(KvError):
     """A lock did not last until the end of its block or transaction, so another holder may have run."""
 
 
+class ClaimLost(KvError):
+    """A job's claim has ended, or a lease no longer holds its feed. The call changed nothing."""
+
+
+class FeedNotFound(KvError):
+    """The feed was deleted or never existed."""
+
+
 class PatchFailed(KvError):
     """The patch does not apply to the stored document. Nothing was written."""
 
@@ -153,11 +161,17 @@ class DecodeError(ValueError):
         return f"cannot decode key {self.key!r}{location}: {self._problem}"
 
 
+class PermanentFailure(Exception):
+    """A handler of `work` raises this to make its job a dead letter at once, because no retry can succeed."""
+
+
 _BY_REASON: dict[str, type[KvError]] = {
     "KEY_NOT_FOUND": KeyNotFound,
     "FIELD_NOT_FOUND": FieldNotFound,
     "LEASE_NOT_FOUND": LeaseNotFound,
     "PATCH_FAILED": PatchFailed,
+    "CLAIM_LOST": ClaimLost,
+    "FEED_NOT_FOUND": FeedNotFound,
 }
 _BY_CODE: dict[str, type[KvError]] = {
     "INVALID_ARGUMENT": InvalidArgument,

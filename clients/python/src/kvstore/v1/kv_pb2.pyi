@@ -925,6 +925,8 @@ class Operation(_message.Message):
     ADD_FIELD_NUMBER: _builtins.int
     PATCH_FIELD_NUMBER: _builtins.int
     TOUCH_FIELD_NUMBER: _builtins.int
+    ENQUEUE_FIELD_NUMBER: _builtins.int
+    FINISH_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def put(self) -> Global___PutOperation:
         """Stores a value."""
@@ -949,6 +951,14 @@ class Operation(_message.Message):
     def touch(self) -> Global___TouchOperation:
         """Sets or removes a key's TTL."""
 
+    @_builtins.property
+    def enqueue(self) -> Global___EnqueueOperation:
+        """Adds a job to a queue."""
+
+    @_builtins.property
+    def finish(self) -> Global___FinishOperation:
+        """Removes a claimed job."""
+
     def __init__(
         self,
         *,
@@ -958,12 +968,14 @@ class Operation(_message.Message):
         add: Global___AddOperation | None = ...,
         patch: Global___PatchOperation | None = ...,
         touch: Global___TouchOperation | None = ...,
+        enqueue: Global___EnqueueOperation | None = ...,
+        finish: Global___FinishOperation | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "enqueue", b"enqueue", "finish", b"finish", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "enqueue", b"enqueue", "finish", b"finish", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["put", "delete", "get", "add", "patch", "touch"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["put", "delete", "get", "add", "patch", "touch", "enqueue", "finish"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -1183,6 +1195,79 @@ class TouchOperation(_message.Message):
 Global___TouchOperation: _TypeAlias = TouchOperation  # noqa: Y015
 
 @_typing.final
+class EnqueueOperation(_message.Message):
+    """Adds a job to a queue; see QueueService. Needs the permission to write the queue's keys."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUEUE_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    DELAY_FIELD_NUMBER: _builtins.int
+    MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
+    BACKOFF_FIELD_NUMBER: _builtins.int
+    queue: _builtins.str
+    """The queue's name: 1 to 128 ASCII letters, digits, `.`, `_` and `-`."""
+    value: _builtins.str
+    """The job, as JSON text. Its limit is 4 KiB below that of a value."""
+    delay: _builtins.int
+    """Seconds until the job is due, at most 366 days. Defaults to 0."""
+    max_deliveries: _builtins.int
+    """The number of deliveries after which a failed job becomes a dead letter, from 1 to 1,000.
+    Defaults to 10.
+    """
+    backoff: _builtins.int
+    """Seconds until the job returns after its first failure, at most a day. Each further failure
+    doubles the time, up to an hour or this value. Defaults to 5.
+    """
+    def __init__(
+        self,
+        *,
+        queue: _builtins.str = ...,
+        value: _builtins.str = ...,
+        delay: _builtins.int = ...,
+        max_deliveries: _builtins.int | None = ...,
+        backoff: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backoff", b"_backoff", "_max_deliveries", b"_max_deliveries", "backoff", b"backoff", "max_deliveries", b"max_deliveries"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backoff", b"_backoff", "_max_deliveries", b"_max_deliveries", "backoff", b"backoff", "delay", b"delay", "max_deliveries", b"max_deliveries", "queue", b"queue", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__backoff: _TypeAlias = _typing.Literal["backoff"]  # noqa: Y015
+    _WhichOneofArgType__backoff: _TypeAlias = _typing.Literal["_backoff", b"_backoff"]  # noqa: Y015
+    _WhichOneofReturnType__max_deliveries: _TypeAlias = _typing.Literal["max_deliveries"]  # noqa: Y015
+    _WhichOneofArgType__max_deliveries: _TypeAlias = _typing.Literal["_max_deliveries", b"_max_deliveries"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backoff) -> _WhichOneofReturnType__backoff | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_deliveries) -> _WhichOneofReturnType__max_deliveries | None: ...
+
+Global___EnqueueOperation: _TypeAlias = EnqueueOperation  # noqa: Y015
+
+@_typing.final
+class FinishOperation(_message.Message):
+    """Removes a claimed job. If the claim has ended, the whole transaction fails with ABORTED and reason
+    CLAIM_LOST. Allowed only in `operations`, and only if `otherwise` writes nothing.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIM_FIELD_NUMBER: _builtins.int
+    claim: _builtins.str
+    """The claim that ClaimJobs returned."""
+    def __init__(
+        self,
+        *,
+        claim: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinishOperation: _TypeAlias = FinishOperation  # noqa: Y015
+
+@_typing.final
 class TxnResponse(_message.Message):
     """The outcome of a transaction."""
 
@@ -1228,6 +1313,8 @@ class OperationResult(_message.Message):
     ADD_FIELD_NUMBER: _builtins.int
     PATCH_FIELD_NUMBER: _builtins.int
     TOUCH_FIELD_NUMBER: _builtins.int
+    ENQUEUE_FIELD_NUMBER: _builtins.int
+    FINISH_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def put(self) -> Global___PutResponse:
         """The result of a put."""
@@ -1252,6 +1339,14 @@ class OperationResult(_message.Message):
     def touch(self) -> Global___TouchResponse:
         """The result of a touch."""
 
+    @_builtins.property
+    def enqueue(self) -> Global___EnqueueResult:
+        """The result of an enqueue."""
+
+    @_builtins.property
+    def finish(self) -> Global___FinishResult:
+        """The result of a finish."""
+
     def __init__(
         self,
         *,
@@ -1261,16 +1356,57 @@ class OperationResult(_message.Message):
         add: Global___AddResult | None = ...,
         patch: Global___PatchResponse | None = ...,
         touch: Global___TouchResponse | None = ...,
+        enqueue: Global___EnqueueResult | None = ...,
+        finish: Global___FinishResult | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "enqueue", b"enqueue", "finish", b"finish", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "delete", b"delete", "enqueue", b"enqueue", "finish", b"finish", "get", b"get", "kind", b"kind", "patch", b"patch", "put", b"put", "touch", b"touch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["put", "delete", "get", "add", "patch", "touch"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["put", "delete", "get", "add", "patch", "touch", "enqueue", "finish"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___OperationResult: _TypeAlias = OperationResult  # noqa: Y015
+
+@_typing.final
+class EnqueueResult(_message.Message):
+    """The result of an EnqueueOperation."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """The job's id."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EnqueueResult: _TypeAlias = EnqueueResult  # noqa: Y015
+
+@_typing.final
+class FinishResult(_message.Message):
+    """The result of a FinishOperation."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinishResult: _TypeAlias = FinishResult  # noqa: Y015
 
 @_typing.final
 class GetResult(_message.Message):
@@ -5296,3 +5432,768 @@ class PipelinedResult(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType_outcome) -> _WhichOneofReturnType_outcome | None: ...
 
 Global___PipelinedResult: _TypeAlias = PipelinedResult  # noqa: Y015
+
+@_typing.final
+class ClaimJobsRequest(_message.Message):
+    """Requests due jobs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUEUE_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
+    queue: _builtins.str
+    """The queue's name."""
+    limit: _builtins.int
+    """The most jobs to return, from 1 to 100. Defaults to 1."""
+    ttl: _builtins.int
+    """Seconds until the claims expire unless they are renewed, from 1 to 43,200. Defaults to 30."""
+    wait: _builtins.int
+    """Seconds to wait for a job, from 1 up to the server's maximum deadline. Defaults to 30."""
+    def __init__(
+        self,
+        *,
+        queue: _builtins.str = ...,
+        limit: _builtins.int | None = ...,
+        ttl: _builtins.int | None = ...,
+        wait: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_ttl", b"_ttl", "_wait", b"_wait", "limit", b"limit", "ttl", b"ttl", "wait", b"wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_limit", b"_limit", "_ttl", b"_ttl", "_wait", b"_wait", "limit", b"limit", "queue", b"queue", "ttl", b"ttl", "wait", b"wait"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__limit: _TypeAlias = _typing.Literal["limit"]  # noqa: Y015
+    _WhichOneofArgType__limit: _TypeAlias = _typing.Literal["_limit", b"_limit"]  # noqa: Y015
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    _WhichOneofReturnType__wait: _TypeAlias = _typing.Literal["wait"]  # noqa: Y015
+    _WhichOneofArgType__wait: _TypeAlias = _typing.Literal["_wait", b"_wait"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__limit) -> _WhichOneofReturnType__limit | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__wait) -> _WhichOneofReturnType__wait | None: ...
+
+Global___ClaimJobsRequest: _TypeAlias = ClaimJobsRequest  # noqa: Y015
+
+@_typing.final
+class ClaimJobsResponse(_message.Message):
+    """The claimed jobs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOBS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
+        """The jobs, oldest first. Empty if none became due in time."""
+
+    def __init__(
+        self,
+        *,
+        jobs: _abc.Iterable[Global___Job] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["jobs", b"jobs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClaimJobsResponse: _TypeAlias = ClaimJobsResponse  # noqa: Y015
+
+@_typing.final
+class Job(_message.Message):
+    """A claimed job."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    VALUE_FIELD_NUMBER: _builtins.int
+    CLAIM_FIELD_NUMBER: _builtins.int
+    DELIVERIES_FIELD_NUMBER: _builtins.int
+    MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    LAST_ERROR_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """Identifies the job in all of its deliveries, so it suits as an idempotency key for other systems."""
+    value: _builtins.str
+    """The job, as JSON text."""
+    claim: _builtins.str
+    """Identifies this delivery, in order to finish, renew or fail it."""
+    deliveries: _builtins.int
+    """The number of this delivery, from 1."""
+    max_deliveries: _builtins.int
+    """The number of the last delivery."""
+    time_ms: _builtins.int
+    """When the job was enqueued, in milliseconds since 1970. In REST: a JSON string."""
+    last_error: _builtins.str
+    """The error of the last FailJob, if any."""
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        value: _builtins.str = ...,
+        claim: _builtins.str = ...,
+        deliveries: _builtins.int = ...,
+        max_deliveries: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
+        last_error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "deliveries", b"deliveries", "id", b"id", "last_error", b"last_error", "max_deliveries", b"max_deliveries", "time_ms", b"time_ms", "value", b"value"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Job: _TypeAlias = Job  # noqa: Y015
+
+@_typing.final
+class RenewClaimsRequest(_message.Message):
+    """Extends claims."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIMS_FIELD_NUMBER: _builtins.int
+    TTL_FIELD_NUMBER: _builtins.int
+    ttl: _builtins.int
+    """Seconds from now until the claims expire, from 1 to 43,200. Defaults to 30."""
+    @_builtins.property
+    def claims(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """At most 100 claims."""
+
+    def __init__(
+        self,
+        *,
+        claims: _abc.Iterable[_builtins.str] | None = ...,
+        ttl: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ttl", b"_ttl", "ttl", b"ttl"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl", b"_ttl", "claims", b"claims", "ttl", b"ttl"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__ttl: _TypeAlias = _typing.Literal["ttl"]  # noqa: Y015
+    _WhichOneofArgType__ttl: _TypeAlias = _typing.Literal["_ttl", b"_ttl"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl) -> _WhichOneofReturnType__ttl | None: ...
+
+Global___RenewClaimsRequest: _TypeAlias = RenewClaimsRequest  # noqa: Y015
+
+@_typing.final
+class RenewClaimsResponse(_message.Message):
+    """The outcome of a RenewClaims."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LOST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def lost(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The claims that have ended. All others were renewed."""
+
+    def __init__(
+        self,
+        *,
+        lost: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RenewClaimsResponse: _TypeAlias = RenewClaimsResponse  # noqa: Y015
+
+@_typing.final
+class FailJobRequest(_message.Message):
+    """Reports that a job has failed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLAIM_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    PERMANENT_FIELD_NUMBER: _builtins.int
+    claim: _builtins.str
+    """The claim that ClaimJobs returned."""
+    error: _builtins.str
+    """The cause, for the next worker and the operator. The job keeps the first 512 bytes."""
+    permanent: _builtins.bool
+    """Makes the job a dead letter even if it has deliveries left. Defaults to false."""
+    def __init__(
+        self,
+        *,
+        claim: _builtins.str = ...,
+        error: _builtins.str = ...,
+        permanent: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claim", b"claim", "error", b"error", "permanent", b"permanent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailJobRequest: _TypeAlias = FailJobRequest  # noqa: Y015
+
+@_typing.final
+class FailJobResponse(_message.Message):
+    """The outcome of a FailJob."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DEAD_FIELD_NUMBER: _builtins.int
+    dead: _builtins.bool
+    """True if the job has become a dead letter."""
+    def __init__(
+        self,
+        *,
+        dead: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dead", b"dead"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailJobResponse: _TypeAlias = FailJobResponse  # noqa: Y015
+
+@_typing.final
+class RetryDeadJobsRequest(_message.Message):
+    """Selects the dead letters to enqueue again."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUEUE_FIELD_NUMBER: _builtins.int
+    IDS_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    queue: _builtins.str
+    """The queue's name."""
+    page_token: _builtins.str
+    """The `next_page_token` of the previous response. Empty for the first page."""
+    @_builtins.property
+    def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ids of the jobs. If empty, all dead letters that exist at the first call."""
+
+    def __init__(
+        self,
+        *,
+        queue: _builtins.str = ...,
+        ids: _abc.Iterable[_builtins.str] | None = ...,
+        page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "page_token", b"page_token", "queue", b"queue"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetryDeadJobsRequest: _TypeAlias = RetryDeadJobsRequest  # noqa: Y015
+
+@_typing.final
+class RetryDeadJobsResponse(_message.Message):
+    """The outcome of a RetryDeadJobs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RETRIED_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    retried: _builtins.int
+    """The number of jobs that this call has enqueued."""
+    next_page_token: _builtins.str
+    """The token for the next page. Empty on the last page."""
+    def __init__(
+        self,
+        *,
+        retried: _builtins.int = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "retried", b"retried"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetryDeadJobsResponse: _TypeAlias = RetryDeadJobsResponse  # noqa: Y015
+
+@_typing.final
+class ListQueuesRequest(_message.Message):
+    """Selects the queues to count."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUEUE_FIELD_NUMBER: _builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    queue: _builtins.str
+    """The name of one queue, which is listed even if it is empty. If empty, all queues that have jobs
+    or dead letters.
+    """
+    page_token: _builtins.str
+    """The `next_page_token` of the previous response. Empty for the first page."""
+    def __init__(
+        self,
+        *,
+        queue: _builtins.str = ...,
+        page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page_token", b"page_token", "queue", b"queue"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListQueuesRequest: _TypeAlias = ListQueuesRequest  # noqa: Y015
+
+@_typing.final
+class ListQueuesResponse(_message.Message):
+    """One page of queues."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUEUES_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _builtins.int
+    next_page_token: _builtins.str
+    """The token for the next page. Empty on the last page."""
+    @_builtins.property
+    def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___Queue]:
+        """The queues."""
+
+    def __init__(
+        self,
+        *,
+        queues: _abc.Iterable[Global___Queue] | None = ...,
+        next_page_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next_page_token", b"next_page_token", "queues", b"queues"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListQueuesResponse: _TypeAlias = ListQueuesResponse  # noqa: Y015
+
+@_typing.final
+class Queue(_message.Message):
+    """The size of a queue. The counts are read one after the other, and each stops at 1,000,000."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    DUE_FIELD_NUMBER: _builtins.int
+    CLAIMED_FIELD_NUMBER: _builtins.int
+    DELAYED_FIELD_NUMBER: _builtins.int
+    DEAD_FIELD_NUMBER: _builtins.int
+    OLDEST_DUE_SECONDS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The queue's name."""
+    due: _builtins.int
+    """The jobs that wait for a worker."""
+    claimed: _builtins.int
+    """The jobs that workers have claimed."""
+    delayed: _builtins.int
+    """The jobs that wait for their delay or backoff."""
+    dead: _builtins.int
+    """The dead letters."""
+    oldest_due_seconds: _builtins.float
+    """How long the oldest due job has been due, in seconds. 0 if there is none."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        due: _builtins.int = ...,
+        claimed: _builtins.int = ...,
+        delayed: _builtins.int = ...,
+        dead: _builtins.int = ...,
+        oldest_due_seconds: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claimed", b"claimed", "dead", b"dead", "delayed", b"delayed", "due", b"due", "name", b"name", "oldest_due_seconds", b"oldest_due_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Queue: _TypeAlias = Queue  # noqa: Y015
+
+@_typing.final
+class CreateFeedRequest(_message.Message):
+    """Defines a feed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The feed's name: 1 to 128 ASCII letters, digits, `.`, `_` and `-`."""
+    prefix: _builtins.str
+    """The prefix of the keys. Required; the empty prefix covers all keys."""
+    keep: _builtins.int
+    """Seconds for which an unacknowledged change is kept, at least 1. Defaults to 7 days."""
+    max_bytes: _builtins.int
+    """The most bytes of unacknowledged changes, at least 1 MiB. Defaults to 1 GiB."""
+    state: _builtins.bool
+    """Delivers the current contents of the prefix first, and after each reset. Defaults to false."""
+    user: _builtins.str
+    """The user who may consume the feed, given the permission to read the prefix. If empty, only
+    administrators may.
+    """
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        keep: _builtins.int | None = ...,
+        max_bytes: _builtins.int | None = ...,
+        state: _builtins.bool = ...,
+        user: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_keep", b"_keep", "_max_bytes", b"_max_bytes", "_prefix", b"_prefix", "keep", b"keep", "max_bytes", b"max_bytes", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keep", b"_keep", "_max_bytes", b"_max_bytes", "_prefix", b"_prefix", "keep", b"keep", "max_bytes", b"max_bytes", "name", b"name", "prefix", b"prefix", "state", b"state", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__keep: _TypeAlias = _typing.Literal["keep"]  # noqa: Y015
+    _WhichOneofArgType__keep: _TypeAlias = _typing.Literal["_keep", b"_keep"]  # noqa: Y015
+    _WhichOneofReturnType__max_bytes: _TypeAlias = _typing.Literal["max_bytes"]  # noqa: Y015
+    _WhichOneofArgType__max_bytes: _TypeAlias = _typing.Literal["_max_bytes", b"_max_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keep) -> _WhichOneofReturnType__keep | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__max_bytes) -> _WhichOneofReturnType__max_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
+
+Global___CreateFeedRequest: _TypeAlias = CreateFeedRequest  # noqa: Y015
+
+@_typing.final
+class CreateFeedResponse(_message.Message):
+    """The outcome of a CreateFeed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CREATED_FIELD_NUMBER: _builtins.int
+    created: _builtins.bool
+    """False if the feed already existed."""
+    def __init__(
+        self,
+        *,
+        created: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created", b"created"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CreateFeedResponse: _TypeAlias = CreateFeedResponse  # noqa: Y015
+
+@_typing.final
+class DeleteFeedRequest(_message.Message):
+    """Names the feed to delete."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The feed's name."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteFeedRequest: _TypeAlias = DeleteFeedRequest  # noqa: Y015
+
+@_typing.final
+class DeleteFeedResponse(_message.Message):
+    """The outcome of a DeleteFeed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DELETED_FIELD_NUMBER: _builtins.int
+    deleted: _builtins.bool
+    """Whether the feed existed."""
+    def __init__(
+        self,
+        *,
+        deleted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteFeedResponse: _TypeAlias = DeleteFeedResponse  # noqa: Y015
+
+@_typing.final
+class ListFeedsRequest(_message.Message):
+    """Requests the feeds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListFeedsRequest: _TypeAlias = ListFeedsRequest  # noqa: Y015
+
+@_typing.final
+class ListFeedsResponse(_message.Message):
+    """The feeds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FEEDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def feeds(self) -> _containers.RepeatedCompositeFieldContainer[Global___Feed]:
+        """The feeds, in name order."""
+
+    def __init__(
+        self,
+        *,
+        feeds: _abc.Iterable[Global___Feed] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feeds", b"feeds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListFeedsResponse: _TypeAlias = ListFeedsResponse  # noqa: Y015
+
+@_typing.final
+class Feed(_message.Message):
+    """A feed and its lag."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    LAG_SECONDS_FIELD_NUMBER: _builtins.int
+    LAG_BYTES_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    STOPPED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The feed's name."""
+    prefix: _builtins.str
+    """The prefix of the keys. Absent if the user may not read them."""
+    keep: _builtins.int
+    """Seconds for which an unacknowledged change is kept."""
+    max_bytes: _builtins.int
+    """The most bytes of unacknowledged changes. In REST: a JSON string."""
+    state: _builtins.bool
+    """True if the feed delivers the current contents after a reset."""
+    user: _builtins.str
+    """The user who may consume the feed, if any."""
+    lag_seconds: _builtins.float
+    """The age of the oldest unacknowledged change, in seconds. 0 if there is none."""
+    lag_bytes: _builtins.int
+    """The size of the unacknowledged changes. In REST: a JSON string."""
+    lease: _builtins.int
+    """The lease of the current consumer. Absent if there is none. In REST: a JSON string."""
+    stopped: _builtins.str
+    """Why the feed has dropped changes and stopped, until a consumer returns for its reset. Empty if
+    the feed is running.
+    """
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        prefix: _builtins.str | None = ...,
+        keep: _builtins.int = ...,
+        max_bytes: _builtins.int = ...,
+        state: _builtins.bool = ...,
+        user: _builtins.str = ...,
+        lag_seconds: _builtins.float = ...,
+        lag_bytes: _builtins.int = ...,
+        lease: _builtins.int | None = ...,
+        stopped: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_prefix", b"_prefix", "lease", b"lease", "prefix", b"prefix"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lease", b"_lease", "_prefix", b"_prefix", "keep", b"keep", "lag_bytes", b"lag_bytes", "lag_seconds", b"lag_seconds", "lease", b"lease", "max_bytes", b"max_bytes", "name", b"name", "prefix", b"prefix", "state", b"state", "stopped", b"stopped", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lease: _TypeAlias = _typing.Literal["lease"]  # noqa: Y015
+    _WhichOneofArgType__lease: _TypeAlias = _typing.Literal["_lease", b"_lease"]  # noqa: Y015
+    _WhichOneofReturnType__prefix: _TypeAlias = _typing.Literal["prefix"]  # noqa: Y015
+    _WhichOneofArgType__prefix: _TypeAlias = _typing.Literal["_prefix", b"_prefix"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lease) -> _WhichOneofReturnType__lease | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__prefix) -> _WhichOneofReturnType__prefix | None: ...
+
+Global___Feed: _TypeAlias = Feed  # noqa: Y015
+
+@_typing.final
+class ReadFeedRequest(_message.Message):
+    """Requests a feed's next batch."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The feed's name."""
+    lease: _builtins.int
+    """The consumer's lease, which holds the feed until it ends."""
+    wait: _builtins.int
+    """Seconds to wait for the feed and for a change, up to the server's maximum deadline. Defaults
+    to 30.
+    """
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        lease: _builtins.int = ...,
+        wait: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_wait", b"_wait", "wait", b"wait"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wait", b"_wait", "lease", b"lease", "name", b"name", "wait", b"wait"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__wait: _TypeAlias = _typing.Literal["wait"]  # noqa: Y015
+    _WhichOneofArgType__wait: _TypeAlias = _typing.Literal["_wait", b"_wait"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__wait) -> _WhichOneofReturnType__wait | None: ...
+
+Global___ReadFeedRequest: _TypeAlias = ReadFeedRequest  # noqa: Y015
+
+@_typing.final
+class ReadFeedResponse(_message.Message):
+    """A batch of a feed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESET_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    PARTIAL_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    BUSY_FIELD_NUMBER: _builtins.int
+    reset: _builtins.bool
+    """If true, changes were dropped, or this is the first batch of a feed with `state`. A consumer
+    must discard its copy. The batch has no changes.
+    """
+    partial: _builtins.bool
+    """True if a copy is not yet a complete state of the prefix after this batch, because the feed is
+    still delivering the contents, or the changes that were made meanwhile.
+    """
+    token: _builtins.str
+    """Acknowledges the batch. Empty if the wait has ended without a batch."""
+    busy: _builtins.bool
+    """True if the wait has ended while another lease holds the feed."""
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___FeedChange]:
+        """The changes of whole transactions, in order for each key: about 1 MiB, or one larger batch."""
+
+    def __init__(
+        self,
+        *,
+        reset: _builtins.bool = ...,
+        changes: _abc.Iterable[Global___FeedChange] | None = ...,
+        partial: _builtins.bool = ...,
+        token: _builtins.str = ...,
+        busy: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "changes", b"changes", "partial", b"partial", "reset", b"reset", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadFeedResponse: _TypeAlias = ReadFeedResponse  # noqa: Y015
+
+@_typing.final
+class FeedChange(_message.Message):
+    """A change to one key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    ITEM_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    kind: Global___EventKind.ValueType
+    """The kind of change."""
+    time_ms: _builtins.int
+    """The commit time, in milliseconds since 1970, which is the same for all changes of a transaction.
+    0 for a key of the current contents. In REST: a JSON string.
+    """
+    @_builtins.property
+    def item(self) -> Global___Item:
+        """The key, its version and its new value, as in Event."""
+
+    def __init__(
+        self,
+        *,
+        kind: Global___EventKind.ValueType = ...,
+        item: Global___Item | None = ...,
+        time_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["item", b"item"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["item", b"item", "kind", b"kind", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FeedChange: _TypeAlias = FeedChange  # noqa: Y015
+
+@_typing.final
+class AcknowledgeFeedRequest(_message.Message):
+    """Acknowledges a batch."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    LEASE_FIELD_NUMBER: _builtins.int
+    TOKEN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The feed's name."""
+    lease: _builtins.int
+    """The lease with which the batch was read."""
+    token: _builtins.str
+    """The batch's token."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        lease: _builtins.int = ...,
+        token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease", "name", b"name", "token", b"token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AcknowledgeFeedRequest: _TypeAlias = AcknowledgeFeedRequest  # noqa: Y015
+
+@_typing.final
+class AcknowledgeFeedResponse(_message.Message):
+    """The outcome of an AcknowledgeFeed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AcknowledgeFeedResponse: _TypeAlias = AcknowledgeFeedResponse  # noqa: Y015

@@ -2374,3 +2374,532 @@ class UsageService:
             timeout,
             metadata,
             _registered_method=True)
+
+
+class QueueServiceStub:
+    """Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+
+    A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+    permissions to read and to write those keys. They need cluster version 8, and are not available in
+    etcd mode.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.ClaimJobs = channel.unary_unary(
+                '/kvstore.v1.QueueService/ClaimJobs',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ClaimJobsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ClaimJobsResponse.FromString,
+                _registered_method=True)
+        self.RenewClaims = channel.unary_unary(
+                '/kvstore.v1.QueueService/RenewClaims',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.RenewClaimsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.RenewClaimsResponse.FromString,
+                _registered_method=True)
+        self.FailJob = channel.unary_unary(
+                '/kvstore.v1.QueueService/FailJob',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.FailJobRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.FailJobResponse.FromString,
+                _registered_method=True)
+        self.RetryDeadJobs = channel.unary_unary(
+                '/kvstore.v1.QueueService/RetryDeadJobs',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.RetryDeadJobsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.RetryDeadJobsResponse.FromString,
+                _registered_method=True)
+        self.ListQueues = channel.unary_unary(
+                '/kvstore.v1.QueueService/ListQueues',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListQueuesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListQueuesResponse.FromString,
+                _registered_method=True)
+
+
+class QueueServiceServicer:
+    """Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+
+    A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+    permissions to read and to write those keys. They need cluster version 8, and are not available in
+    etcd mode.
+    """
+
+    def ClaimJobs(self, request, context):
+        """Claims due jobs, oldest first, and waits if there are none. A job whose claim is not renewed in
+        time is delivered again. That includes the jobs of a call whose response is lost.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RenewClaims(self, request, context):
+        """Extends claims. The call can be retried.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FailJob(self, request, context):
+        """Ends a claim without finishing its job. The job returns after its backoff, or becomes a dead
+        letter if that was its last delivery. Returns ABORTED with reason CLAIM_LOST if the claim has
+        ended, which includes a retry of this call.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RetryDeadJobs(self, request, context):
+        """Enqueues one page of dead letters again, each with all of its deliveries. The dead letters are
+        the keys below `.queues/NAME/dead/`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListQueues(self, request, context):
+        """Counts the jobs of one queue, or of one page of all queues. Needs the permission to read their
+        keys, or the observe permission.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_QueueServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'ClaimJobs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ClaimJobs,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ClaimJobsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ClaimJobsResponse.SerializeToString,
+            ),
+            'RenewClaims': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewClaims,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.RenewClaimsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.RenewClaimsResponse.SerializeToString,
+            ),
+            'FailJob': grpc.unary_unary_rpc_method_handler(
+                    servicer.FailJob,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.FailJobRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.FailJobResponse.SerializeToString,
+            ),
+            'RetryDeadJobs': grpc.unary_unary_rpc_method_handler(
+                    servicer.RetryDeadJobs,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.RetryDeadJobsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.RetryDeadJobsResponse.SerializeToString,
+            ),
+            'ListQueues': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListQueues,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListQueuesRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListQueuesResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.QueueService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('kvstore.v1.QueueService', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class QueueService:
+    """Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+
+    A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+    permissions to read and to write those keys. They need cluster version 8, and are not available in
+    etcd mode.
+    """
+
+    @staticmethod
+    def ClaimJobs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.QueueService/ClaimJobs',
+            kvstore_dot_v1_dot_kv__pb2.ClaimJobsRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ClaimJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewClaims(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.QueueService/RenewClaims',
+            kvstore_dot_v1_dot_kv__pb2.RenewClaimsRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.RenewClaimsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FailJob(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.QueueService/FailJob',
+            kvstore_dot_v1_dot_kv__pb2.FailJobRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.FailJobResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RetryDeadJobs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.QueueService/RetryDeadJobs',
+            kvstore_dot_v1_dot_kv__pb2.RetryDeadJobsRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.RetryDeadJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListQueues(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.QueueService/ListQueues',
+            kvstore_dot_v1_dot_kv__pb2.ListQueuesRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListQueuesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+
+class FeedServiceStub:
+    """Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+    and are not available in etcd mode.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.CreateFeed = channel.unary_unary(
+                '/kvstore.v1.FeedService/CreateFeed',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.CreateFeedRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.CreateFeedResponse.FromString,
+                _registered_method=True)
+        self.DeleteFeed = channel.unary_unary(
+                '/kvstore.v1.FeedService/DeleteFeed',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteFeedRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteFeedResponse.FromString,
+                _registered_method=True)
+        self.ListFeeds = channel.unary_unary(
+                '/kvstore.v1.FeedService/ListFeeds',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListFeedsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListFeedsResponse.FromString,
+                _registered_method=True)
+        self.ReadFeed = channel.unary_unary(
+                '/kvstore.v1.FeedService/ReadFeed',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ReadFeedRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ReadFeedResponse.FromString,
+                _registered_method=True)
+        self.AcknowledgeFeed = channel.unary_unary(
+                '/kvstore.v1.FeedService/AcknowledgeFeed',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.AcknowledgeFeedRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.AcknowledgeFeedResponse.FromString,
+                _registered_method=True)
+
+
+class FeedServiceServicer:
+    """Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+    and are not available in etcd mode.
+    """
+
+    def CreateFeed(self, request, context):
+        """Creates a feed, which starts with the next change. Needs the admin permission. Repeating a call
+        is not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteFeed(self, request, context):
+        """Deletes a feed with its unacknowledged changes. Needs the admin permission. A missing feed is
+        not an error: `deleted` is false.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListFeeds(self, request, context):
+        """Lists the feeds that the user may consume, with their lag. Observers see all feeds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadFeed(self, request, context):
+        """Returns the batch after the last acknowledged one, and waits if there is none. The call first
+        takes the feed for its lease, and waits while another lease holds it. Returns NOT_FOUND with
+        reason FEED_NOT_FOUND or LEASE_NOT_FOUND if the feed or the lease does not exist.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AcknowledgeFeed(self, request, context):
+        """Moves the feed past a batch. The call can be retried. Returns ABORTED with reason CLAIM_LOST
+        unless the lease holds the feed.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_FeedServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'CreateFeed': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateFeed,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.CreateFeedRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.CreateFeedResponse.SerializeToString,
+            ),
+            'DeleteFeed': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteFeed,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteFeedRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteFeedResponse.SerializeToString,
+            ),
+            'ListFeeds': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListFeeds,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListFeedsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListFeedsResponse.SerializeToString,
+            ),
+            'ReadFeed': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadFeed,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ReadFeedRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ReadFeedResponse.SerializeToString,
+            ),
+            'AcknowledgeFeed': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcknowledgeFeed,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.AcknowledgeFeedRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.AcknowledgeFeedResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.FeedService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('kvstore.v1.FeedService', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class FeedService:
+    """Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+    and are not available in etcd mode.
+    """
+
+    @staticmethod
+    def CreateFeed(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.FeedService/CreateFeed',
+            kvstore_dot_v1_dot_kv__pb2.CreateFeedRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.CreateFeedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteFeed(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.FeedService/DeleteFeed',
+            kvstore_dot_v1_dot_kv__pb2.DeleteFeedRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.DeleteFeedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListFeeds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.FeedService/ListFeeds',
+            kvstore_dot_v1_dot_kv__pb2.ListFeedsRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListFeedsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadFeed(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.FeedService/ReadFeed',
+            kvstore_dot_v1_dot_kv__pb2.ReadFeedRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ReadFeedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AcknowledgeFeed(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.FeedService/AcknowledgeFeed',
+            kvstore_dot_v1_dot_kv__pb2.AcknowledgeFeedRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.AcknowledgeFeedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

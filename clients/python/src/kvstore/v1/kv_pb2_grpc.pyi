@@ -1175,3 +1175,236 @@ class UsageServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
 def add_UsageServiceServicer_to_server(servicer: UsageServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
+class QueueServiceStub:
+    """Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+
+    A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+    permissions to read and to write those keys. They need cluster version 8, and are not available in
+    etcd mode.
+    """
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> QueueServiceAsyncStub: ...
+    ClaimJobs: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ClaimJobsRequest, _kv_pb2.ClaimJobsResponse]
+    """Claims due jobs, oldest first, and waits if there are none. A job whose claim is not renewed in
+    time is delivered again. That includes the jobs of a call whose response is lost.
+    """
+    RenewClaims: _grpc.UnaryUnaryMultiCallable[_kv_pb2.RenewClaimsRequest, _kv_pb2.RenewClaimsResponse]
+    """Extends claims. The call can be retried."""
+    FailJob: _grpc.UnaryUnaryMultiCallable[_kv_pb2.FailJobRequest, _kv_pb2.FailJobResponse]
+    """Ends a claim without finishing its job. The job returns after its backoff, or becomes a dead
+    letter if that was its last delivery. Returns ABORTED with reason CLAIM_LOST if the claim has
+    ended, which includes a retry of this call.
+    """
+    RetryDeadJobs: _grpc.UnaryUnaryMultiCallable[_kv_pb2.RetryDeadJobsRequest, _kv_pb2.RetryDeadJobsResponse]
+    """Enqueues one page of dead letters again, each with all of its deliveries. The dead letters are
+    the keys below `.queues/NAME/dead/`.
+    """
+    ListQueues: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListQueuesRequest, _kv_pb2.ListQueuesResponse]
+    """Counts the jobs of one queue, or of one page of all queues. Needs the permission to read their
+    keys, or the observe permission.
+    """
+
+@_typing.type_check_only
+class QueueServiceAsyncStub(QueueServiceStub):
+    """Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+
+    A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+    permissions to read and to write those keys. They need cluster version 8, and are not available in
+    etcd mode.
+    """
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    ClaimJobs: _aio.UnaryUnaryMultiCallable[_kv_pb2.ClaimJobsRequest, _kv_pb2.ClaimJobsResponse]  # type: ignore[assignment]
+    """Claims due jobs, oldest first, and waits if there are none. A job whose claim is not renewed in
+    time is delivered again. That includes the jobs of a call whose response is lost.
+    """
+    RenewClaims: _aio.UnaryUnaryMultiCallable[_kv_pb2.RenewClaimsRequest, _kv_pb2.RenewClaimsResponse]  # type: ignore[assignment]
+    """Extends claims. The call can be retried."""
+    FailJob: _aio.UnaryUnaryMultiCallable[_kv_pb2.FailJobRequest, _kv_pb2.FailJobResponse]  # type: ignore[assignment]
+    """Ends a claim without finishing its job. The job returns after its backoff, or becomes a dead
+    letter if that was its last delivery. Returns ABORTED with reason CLAIM_LOST if the claim has
+    ended, which includes a retry of this call.
+    """
+    RetryDeadJobs: _aio.UnaryUnaryMultiCallable[_kv_pb2.RetryDeadJobsRequest, _kv_pb2.RetryDeadJobsResponse]  # type: ignore[assignment]
+    """Enqueues one page of dead letters again, each with all of its deliveries. The dead letters are
+    the keys below `.queues/NAME/dead/`.
+    """
+    ListQueues: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListQueuesRequest, _kv_pb2.ListQueuesResponse]  # type: ignore[assignment]
+    """Counts the jobs of one queue, or of one page of all queues. Needs the permission to read their
+    keys, or the observe permission.
+    """
+
+class QueueServiceServicer(metaclass=_abc_1.ABCMeta):
+    """Hands out the jobs of queues. A transaction enqueues a job, and another finishes it; see Operation.
+
+    A queue exists while it has jobs, which are the keys below `.queues/NAME/`. The calls need the
+    permissions to read and to write those keys. They need cluster version 8, and are not available in
+    etcd mode.
+    """
+
+    @_abc_1.abstractmethod
+    def ClaimJobs(
+        self,
+        request: _kv_pb2.ClaimJobsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.ClaimJobsResponse, _abc.Awaitable[_kv_pb2.ClaimJobsResponse]]:
+        """Claims due jobs, oldest first, and waits if there are none. A job whose claim is not renewed in
+        time is delivered again. That includes the jobs of a call whose response is lost.
+        """
+
+    @_abc_1.abstractmethod
+    def RenewClaims(
+        self,
+        request: _kv_pb2.RenewClaimsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.RenewClaimsResponse, _abc.Awaitable[_kv_pb2.RenewClaimsResponse]]:
+        """Extends claims. The call can be retried."""
+
+    @_abc_1.abstractmethod
+    def FailJob(
+        self,
+        request: _kv_pb2.FailJobRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.FailJobResponse, _abc.Awaitable[_kv_pb2.FailJobResponse]]:
+        """Ends a claim without finishing its job. The job returns after its backoff, or becomes a dead
+        letter if that was its last delivery. Returns ABORTED with reason CLAIM_LOST if the claim has
+        ended, which includes a retry of this call.
+        """
+
+    @_abc_1.abstractmethod
+    def RetryDeadJobs(
+        self,
+        request: _kv_pb2.RetryDeadJobsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.RetryDeadJobsResponse, _abc.Awaitable[_kv_pb2.RetryDeadJobsResponse]]:
+        """Enqueues one page of dead letters again, each with all of its deliveries. The dead letters are
+        the keys below `.queues/NAME/dead/`.
+        """
+
+    @_abc_1.abstractmethod
+    def ListQueues(
+        self,
+        request: _kv_pb2.ListQueuesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.ListQueuesResponse, _abc.Awaitable[_kv_pb2.ListQueuesResponse]]:
+        """Counts the jobs of one queue, or of one page of all queues. Needs the permission to read their
+        keys, or the observe permission.
+        """
+
+def add_QueueServiceServicer_to_server(servicer: QueueServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
+class FeedServiceStub:
+    """Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+    and are not available in etcd mode.
+    """
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> FeedServiceAsyncStub: ...
+    CreateFeed: _grpc.UnaryUnaryMultiCallable[_kv_pb2.CreateFeedRequest, _kv_pb2.CreateFeedResponse]
+    """Creates a feed, which starts with the next change. Needs the admin permission. Repeating a call
+    is not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+    """
+    DeleteFeed: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DeleteFeedRequest, _kv_pb2.DeleteFeedResponse]
+    """Deletes a feed with its unacknowledged changes. Needs the admin permission. A missing feed is
+    not an error: `deleted` is false.
+    """
+    ListFeeds: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ListFeedsRequest, _kv_pb2.ListFeedsResponse]
+    """Lists the feeds that the user may consume, with their lag. Observers see all feeds."""
+    ReadFeed: _grpc.UnaryUnaryMultiCallable[_kv_pb2.ReadFeedRequest, _kv_pb2.ReadFeedResponse]
+    """Returns the batch after the last acknowledged one, and waits if there is none. The call first
+    takes the feed for its lease, and waits while another lease holds it. Returns NOT_FOUND with
+    reason FEED_NOT_FOUND or LEASE_NOT_FOUND if the feed or the lease does not exist.
+    """
+    AcknowledgeFeed: _grpc.UnaryUnaryMultiCallable[_kv_pb2.AcknowledgeFeedRequest, _kv_pb2.AcknowledgeFeedResponse]
+    """Moves the feed past a batch. The call can be retried. Returns ABORTED with reason CLAIM_LOST
+    unless the lease holds the feed.
+    """
+
+@_typing.type_check_only
+class FeedServiceAsyncStub(FeedServiceStub):
+    """Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+    and are not available in etcd mode.
+    """
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    CreateFeed: _aio.UnaryUnaryMultiCallable[_kv_pb2.CreateFeedRequest, _kv_pb2.CreateFeedResponse]  # type: ignore[assignment]
+    """Creates a feed, which starts with the next change. Needs the admin permission. Repeating a call
+    is not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+    """
+    DeleteFeed: _aio.UnaryUnaryMultiCallable[_kv_pb2.DeleteFeedRequest, _kv_pb2.DeleteFeedResponse]  # type: ignore[assignment]
+    """Deletes a feed with its unacknowledged changes. Needs the admin permission. A missing feed is
+    not an error: `deleted` is false.
+    """
+    ListFeeds: _aio.UnaryUnaryMultiCallable[_kv_pb2.ListFeedsRequest, _kv_pb2.ListFeedsResponse]  # type: ignore[assignment]
+    """Lists the feeds that the user may consume, with their lag. Observers see all feeds."""
+    ReadFeed: _aio.UnaryUnaryMultiCallable[_kv_pb2.ReadFeedRequest, _kv_pb2.ReadFeedResponse]  # type: ignore[assignment]
+    """Returns the batch after the last acknowledged one, and waits if there is none. The call first
+    takes the feed for its lease, and waits while another lease holds it. Returns NOT_FOUND with
+    reason FEED_NOT_FOUND or LEASE_NOT_FOUND if the feed or the lease does not exist.
+    """
+    AcknowledgeFeed: _aio.UnaryUnaryMultiCallable[_kv_pb2.AcknowledgeFeedRequest, _kv_pb2.AcknowledgeFeedResponse]  # type: ignore[assignment]
+    """Moves the feed past a batch. The call can be retried. Returns ABORTED with reason CLAIM_LOST
+    unless the lease holds the feed.
+    """
+
+class FeedServiceServicer(metaclass=_abc_1.ABCMeta):
+    """Keeps the changes of a prefix until a consumer acknowledges them. The calls need cluster version 8,
+    and are not available in etcd mode.
+    """
+
+    @_abc_1.abstractmethod
+    def CreateFeed(
+        self,
+        request: _kv_pb2.CreateFeedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.CreateFeedResponse, _abc.Awaitable[_kv_pb2.CreateFeedResponse]]:
+        """Creates a feed, which starts with the next change. Needs the admin permission. Repeating a call
+        is not an error, but a different definition with the same name returns FAILED_PRECONDITION.
+        """
+
+    @_abc_1.abstractmethod
+    def DeleteFeed(
+        self,
+        request: _kv_pb2.DeleteFeedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.DeleteFeedResponse, _abc.Awaitable[_kv_pb2.DeleteFeedResponse]]:
+        """Deletes a feed with its unacknowledged changes. Needs the admin permission. A missing feed is
+        not an error: `deleted` is false.
+        """
+
+    @_abc_1.abstractmethod
+    def ListFeeds(
+        self,
+        request: _kv_pb2.ListFeedsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.ListFeedsResponse, _abc.Awaitable[_kv_pb2.ListFeedsResponse]]:
+        """Lists the feeds that the user may consume, with their lag. Observers see all feeds."""
+
+    @_abc_1.abstractmethod
+    def ReadFeed(
+        self,
+        request: _kv_pb2.ReadFeedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.ReadFeedResponse, _abc.Awaitable[_kv_pb2.ReadFeedResponse]]:
+        """Returns the batch after the last acknowledged one, and waits if there is none. The call first
+        takes the feed for its lease, and waits while another lease holds it. Returns NOT_FOUND with
+        reason FEED_NOT_FOUND or LEASE_NOT_FOUND if the feed or the lease does not exist.
+        """
+
+    @_abc_1.abstractmethod
+    def AcknowledgeFeed(
+        self,
+        request: _kv_pb2.AcknowledgeFeedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kv_pb2.AcknowledgeFeedResponse, _abc.Awaitable[_kv_pb2.AcknowledgeFeedResponse]]:
+        """Moves the feed past a batch. The call can be retried. Returns ABORTED with reason CLAIM_LOST
+        unless the lease holds the feed.
+        """
+
+def add_FeedServiceServicer_to_server(servicer: FeedServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
