@@ -1,0 +1,1 @@
+"""A wallet on kvstore, with a job queue and a change feed."""
