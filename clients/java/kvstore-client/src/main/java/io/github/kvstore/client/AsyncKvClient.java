@@ -4,9 +4,11 @@ import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.StatsResponse;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.Collection;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
 import java.util.function.BinaryOperator;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -412,6 +414,135 @@ public final class AsyncKvClient extends AsyncKvCommands {
   /** Returns the election whose key is {@code name}, without making a call. */
   public AsyncElection election(String name) {
     return new AsyncElection(this, name);
+  }
+
+  /** Adds a value to a queue as a job, and returns the job's id. */
+  public CompletableFuture<String> enqueue(String queue, Object value) {
+    return enqueue(queue, value, EnqueueOptions.defaults());
+  }
+
+  /** Like {@link #enqueue(String, Object)}, with options. */
+  public CompletableFuture<String> enqueue(String queue, Object value, EnqueueOptions options) {
+    return submit(() -> QueueCalls.enqueue(queue, value, options, transport.json()));
+  }
+
+  /** Claims the oldest due job; see {@link KvClient#claimJobs(String)}. */
+  public CompletableFuture<List<Job>> claimJobs(String queue) {
+    return claimJobs(queue, ClaimOptions.defaults());
+  }
+
+  /** Like {@link #claimJobs(String)}, with options. */
+  public CompletableFuture<List<Job>> claimJobs(String queue, ClaimOptions options) {
+    return submit(() -> QueueCalls.claimJobs(queue, options, transport.json()));
+  }
+
+  /** Extends up to 100 claims to 30 seconds from now, and returns the claims that have ended. */
+  public CompletableFuture<List<String>> renewClaims(Collection<String> claims) {
+    return submit(() -> QueueCalls.renew(claims, null));
+  }
+
+  /** Like {@link #renewClaims(Collection)}, with another TTL. */
+  public CompletableFuture<List<String>> renewClaims(Collection<String> claims, Duration ttl) {
+    return submit(() -> QueueCalls.renew(claims, ttl));
+  }
+
+  /** Ends a claim without finishing its job; see {@link KvClient#failJob}. */
+  public CompletableFuture<Boolean> failJob(String claim, String error) {
+    return submit(() -> QueueCalls.fail(claim, error, /* permanent= */ false));
+  }
+
+  /** Like {@link #failJob}, but the job becomes a dead letter even if it has deliveries left. */
+  public CompletableFuture<Boolean> failJobPermanently(String claim, String error) {
+    return submit(() -> QueueCalls.fail(claim, error, /* permanent= */ true));
+  }
+
+  /** Enqueues all dead letters again; see {@link KvClient#retryDeadJobs(String)}. */
+  public CompletableFuture<Long> retryDeadJobs(String queue) {
+    return sum(token -> QueueCalls.retryDead(queue, List.of(), token));
+  }
+
+  /** Like {@link #retryDeadJobs(String)}, for the jobs with these ids. No ids select no job. */
+  public CompletableFuture<Long> retryDeadJobs(String queue, Collection<String> ids) {
+    List<String> copy = List.copyOf(ids);
+    return copy.isEmpty()
+        ? CompletableFuture.completedFuture(0L)
+        : sum(token -> QueueCalls.retryDead(queue, copy, token));
+  }
+
+  /** Counts the jobs of a queue. All counts are 0 for a queue that does not exist. */
+  public CompletableFuture<QueueInfo> getQueue(String queue) {
+    return submit(() -> QueueCalls.get(queue));
+  }
+
+  /** Reads the first page of the queues that have jobs or dead letters. */
+  public CompletableFuture<Page<QueueInfo>> listQueues() {
+    return submit(() -> QueueCalls.list("").page(this));
+  }
+
+  /** Creates a feed; see {@link KvClient#createFeed}. */
+  public CompletableFuture<Boolean> createFeed(String name, FeedOptions options) {
+    return submit(() -> FeedCalls.create(name, options));
+  }
+
+  /** Deletes a feed; see {@link KvClient#deleteFeed}. */
+  public CompletableFuture<Boolean> deleteFeed(String name) {
+    return submit(() -> FeedCalls.delete(name));
+  }
+
+  /** Lists the feeds that the user may consume, in name order, with their lag. */
+  public CompletableFuture<List<FeedInfo>> listFeeds() {
+    return submit(() -> FeedCalls.list());
+  }
+
+  /** Reads a feed's next batch; see {@link KvClient#readFeed(String, long)}. */
+  public CompletableFuture<FeedBatch> readFeed(String name, long lease) {
+    return submit(() -> FeedCalls.read(name, lease, null, transport.json()));
+  }
+
+  /** Like {@link #readFeed(String, long)}, with a wait that is rounded up to whole seconds. */
+  public CompletableFuture<FeedBatch> readFeed(String name, long lease, Duration wait) {
+    return submit(() -> FeedCalls.read(name, lease, wait, transport.json()));
+  }
+
+  /** Moves a feed past a batch; see {@link KvClient#acknowledgeFeed}. */
+  public CompletableFuture<Void> acknowledgeFeed(String name, long lease, String token) {
+    return submit(() -> FeedCalls.acknowledge(name, lease, token));
+  }
+
+  /**
+   * Like {@link KvClient#work(String, JobHandler)}, for a handler that starts on the client's
+   * executor and returns a future. If the job's claim is lost, the worker cancels that future.
+   */
+  public Worker work(String queue, Function<? super Job, ? extends CompletionStage<?>> handler) {
+    return work(queue, WorkOptions.defaults(), handler);
+  }
+
+  /** Like {@link #work(String, Function)}, with options. */
+  public Worker work(
+      String queue,
+      WorkOptions options,
+      Function<? super Job, ? extends CompletionStage<?>> handler) {
+    return Worker.start(this, queue, options, HandlerCall.async(transport.executor(), handler));
+  }
+
+  /**
+   * Like {@link KvClient#consume(String, FeedHandler)}, for a handler that starts on the client's
+   * executor and returns a future. If the lease is lost, the consumer cancels that future.
+   */
+  public FeedConsumer consume(
+      String feed, Function<? super FeedBatch, ? extends CompletionStage<?>> handler) {
+    return consume(feed, null, handler);
+  }
+
+  /**
+   * Like {@link #consume(String, Function)}, with the time for which a crashed consumer holds the
+   * feed.
+   */
+  public FeedConsumer consume(
+      String feed,
+      Duration ttl,
+      Function<? super FeedBatch, ? extends CompletionStage<?>> handler) {
+    return FeedConsumer.start(this, feed, ttl, HandlerCall.async(transport.executor(), handler));
   }
 
   /** Opens a stream for pipelined operations, with at most 512 in flight. */

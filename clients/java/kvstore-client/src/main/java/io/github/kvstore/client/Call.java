@@ -3,15 +3,18 @@ package io.github.kvstore.client;
 import com.google.protobuf.ByteString;
 import com.google.protobuf.InvalidProtocolBufferException;
 import com.google.protobuf.MessageLite;
+import io.github.kvstore.v1.ClaimJobsRequest;
 import io.github.kvstore.v1.CreateIndexRequest;
 import io.github.kvstore.v1.DeleteRangeRequest;
 import io.github.kvstore.v1.DeleteRequest;
 import io.github.kvstore.v1.DropIndexRequest;
 import io.github.kvstore.v1.GrantLeaseRequest;
 import io.github.kvstore.v1.PutRequest;
+import io.github.kvstore.v1.ReadFeedRequest;
 import io.github.kvstore.v1.RevokeLeaseRequest;
 import io.github.kvstore.v1.RollbackRequest;
 import io.grpc.MethodDescriptor;
+import java.time.Duration;
 import java.util.Optional;
 import java.util.function.Function;
 
@@ -21,6 +24,8 @@ import java.util.function.Function;
  */
 record Call<Q, R, T>(
     MethodDescriptor<Q, R> method, Q request, Function<R, T> decoder, String absentReason) {
+  private static final int DEFAULT_WAIT_SECONDS = 30;
+
   static <Q, R, T> Call<Q, R, T> of(
       MethodDescriptor<Q, R> method, Q request, Function<R, T> decoder) {
     return new Call<>(method, request, decoder, null);
@@ -67,12 +72,29 @@ record Call<Q, R, T>(
         || request instanceof RevokeLeaseRequest
         || request instanceof CreateIndexRequest
         || request instanceof DropIndexRequest
-        || HistoryCalls.isWrite(request);
+        || HistoryCalls.isWrite(request)
+        || QueueCalls.isWrite(request)
+        || FeedCalls.isWrite(request);
+  }
+
+  /** Returns whether the node holds the call until it has a result. */
+  boolean isLongPoll() {
+    return request instanceof ClaimJobsRequest || request instanceof ReadFeedRequest;
+  }
+
+  /** Returns how long the node may hold a long poll, or zero for other calls. */
+  Duration pollTime() {
+    return LeaseCalls.seconds(
+        switch (request) {
+          case ClaimJobsRequest claim -> claim.hasWait() ? claim.getWait() : DEFAULT_WAIT_SECONDS;
+          case ReadFeedRequest read -> read.hasWait() ? read.getWait() : DEFAULT_WAIT_SECONDS;
+          default -> 0;
+        });
   }
 
   /** Returns whether a duplicate is harmless, even if it arrives after the call has returned. */
   boolean mayHedge() {
-    return !isWrite()
+    return (!isWrite() && !isLongPoll())
         || RoutingHint.isKeyWrite(request)
         || request instanceof GrantLeaseRequest
         || request instanceof RevokeLeaseRequest

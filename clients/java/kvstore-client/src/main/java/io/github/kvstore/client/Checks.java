@@ -74,6 +74,16 @@ final class Checks {
     return (int) ttl.plusNanos(999_999_999).toSeconds();
   }
 
+  /** Like {@link #ttlSeconds}, for a duration that may be zero. */
+  static int seconds(String what, Duration duration) {
+    if (duration.isNegative() || duration.compareTo(MAX_TTL) > 0) {
+      throw Errors.invalid(
+          "INVALID_OPTION",
+          what + " is " + duration + "; it must be from 0 to " + MAX_TTL.toSeconds() + " s");
+    }
+    return duration.isZero() ? 0 : ttlSeconds(duration);
+  }
+
   static Duration timeout(Duration timeout) {
     if (timeout.isNegative() || timeout.isZero()) {
       throw Errors.invalid("INVALID_OPTION", "the timeout is " + timeout + "; it must be above 0");

@@ -129,6 +129,8 @@ final class Errors {
       case "KEY_NOT_FOUND" -> KeyNotFoundException::new;
       case "FIELD_NOT_FOUND" -> FieldNotFoundException::new;
       case "LEASE_NOT_FOUND" -> LeaseNotFoundException::new;
+      case "CLAIM_LOST" -> ClaimLostException::new;
+      case "FEED_NOT_FOUND" -> FeedNotFoundException::new;
       case "PATCH_FAILED" -> PatchFailedException::new;
       default ->
           switch (code) {
@@ -209,6 +211,7 @@ final class Errors {
           "KEY_NOT_FOUND",
           "FIELD_NOT_FOUND",
           "LEASE_NOT_FOUND",
+          "CLAIM_LOST",
           "PATCH_FAILED" ->
           true;
       default -> false;

@@ -73,8 +73,12 @@ record Json(JsonCodec codec) {
   /** Decodes a result that belongs to no key, or throws {@link DecodingException}. */
   @SuppressWarnings("unchecked") // Class.cast would reject the boxed value of a primitive type.
   <T> T decode(String what, String text, Class<T> type) {
+    return (T) decode(what, text, (Type) type);
+  }
+
+  Object decode(String what, String text, Type type) {
     try {
-      return (T) codec.decode(text, type);
+      return codec.decode(text, type);
     } catch (IOException | RuntimeException e) {
       String message = what + " is not a valid " + type.getTypeName() + ": " + e.getMessage();
       var error = new DecodingException(Code.INVALID_ARGUMENT, "INVALID_VALUE", message, Map.of());

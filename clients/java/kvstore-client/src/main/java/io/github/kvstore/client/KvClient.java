@@ -688,6 +688,156 @@ public final class KvClient implements AutoCloseable {
     return new Election(this, name);
   }
 
+  /**
+   * Adds a value to a queue as a job, and returns the job's id. To enqueue atomically with other
+   * writes, use {@link Op#enqueue} or {@link Transaction#enqueue}.
+   */
+  public String enqueue(String queue, Object value) {
+    return enqueue(queue, value, EnqueueOptions.defaults());
+  }
+
+  /** Like {@link #enqueue(String, Object)}, with options. */
+  public String enqueue(String queue, Object value, EnqueueOptions options) {
+    return execute(QueueCalls.enqueue(queue, value, options, transport.json()));
+  }
+
+  /**
+   * Claims the oldest due job. The result is empty if no job becomes due during the wait, which is
+   * added to the client's timeout. The caller must renew the claim, and finish or fail the job.
+   */
+  public List<Job> claimJobs(String queue) {
+    return claimJobs(queue, ClaimOptions.defaults());
+  }
+
+  /** Like {@link #claimJobs(String)}, with options. */
+  public List<Job> claimJobs(String queue, ClaimOptions options) {
+    return execute(QueueCalls.claimJobs(queue, options, transport.json()));
+  }
+
+  /** Extends up to 100 claims to 30 seconds from now, and returns the claims that have ended. */
+  public List<String> renewClaims(Collection<String> claims) {
+    return execute(QueueCalls.renew(claims, null));
+  }
+
+  /** Like {@link #renewClaims(Collection)}, with another TTL. */
+  public List<String> renewClaims(Collection<String> claims, Duration ttl) {
+    return execute(QueueCalls.renew(claims, ttl));
+  }
+
+  /**
+   * Ends a claim without finishing its job, and returns whether the job has become a dead letter.
+   * Otherwise the job returns after its backoff.
+   *
+   * @throws ClaimLostException if the claim has ended, possibly through an earlier attempt of this
+   *     call
+   */
+  public boolean failJob(String claim, String error) {
+    return execute(QueueCalls.fail(claim, error, /* permanent= */ false));
+  }
+
+  /** Like {@link #failJob}, but the job becomes a dead letter even if it has deliveries left. */
+  public boolean failJobPermanently(String claim, String error) {
+    return execute(QueueCalls.fail(claim, error, /* permanent= */ true));
+  }
+
+  /**
+   * Enqueues all dead letters of a queue again, and returns their number. The call is not atomic,
+   * and the number omits jobs that a failed attempt enqueued.
+   */
+  public long retryDeadJobs(String queue) {
+    return sum(token -> QueueCalls.retryDead(queue, List.of(), token));
+  }
+
+  /** Like {@link #retryDeadJobs(String)}, for the jobs with these ids. No ids select no job. */
+  public long retryDeadJobs(String queue, Collection<String> ids) {
+    List<String> copy = List.copyOf(ids);
+    return copy.isEmpty() ? 0 : sum(token -> QueueCalls.retryDead(queue, copy, token));
+  }
+
+  /** Counts the jobs of a queue. All counts are 0 for a queue that does not exist. */
+  public QueueInfo getQueue(String queue) {
+    return execute(QueueCalls.get(queue));
+  }
+
+  /** Lists the queues that have jobs or dead letters lazily. */
+  public Stream<QueueInfo> listQueues() {
+    return QueueCalls.list("").stream(this);
+  }
+
+  /**
+   * Creates a feed, which starts with the next change. Returns false if the feed already existed,
+   * but a different definition with the same name is an error. Needs the admin permission.
+   */
+  public boolean createFeed(String name, FeedOptions options) {
+    return execute(FeedCalls.create(name, options));
+  }
+
+  /**
+   * Deletes a feed with its unacknowledged changes, and returns whether the feed existed. Needs the
+   * admin permission.
+   */
+  public boolean deleteFeed(String name) {
+    return execute(FeedCalls.delete(name));
+  }
+
+  /** Lists the feeds that the user may consume, in name order, with their lag. */
+  public List<FeedInfo> listFeeds() {
+    return execute(FeedCalls.list());
+  }
+
+  /**
+   * Takes a feed for a lease, and returns the batch after the last acknowledged one. Waits up to 30
+   * seconds for the feed and for a change, in addition to the client's timeout.
+   */
+  public FeedBatch readFeed(String name, long lease) {
+    return execute(FeedCalls.read(name, lease, null, transport.json()));
+  }
+
+  /** Like {@link #readFeed(String, long)}, with a wait that is rounded up to whole seconds. */
+  public FeedBatch readFeed(String name, long lease, Duration wait) {
+    return execute(FeedCalls.read(name, lease, wait, transport.json()));
+  }
+
+  /**
+   * Moves a feed past the batch with this token.
+   *
+   * @throws ClaimLostException unless the lease holds the feed
+   */
+  public void acknowledgeFeed(String name, long lease, String token) {
+    execute(FeedCalls.acknowledge(name, lease, token));
+  }
+
+  /**
+   * Starts a worker, which passes the jobs of a queue to a handler on a background thread until it
+   * is closed. To apply a job's writes exactly once, commit them with {@link Transaction#finish} or
+   * {@link Op#finish(Job)} through this client. Otherwise the worker finishes the job when the
+   * handler returns.
+   */
+  public Worker work(String queue, JobHandler handler) {
+    return work(queue, WorkOptions.defaults(), handler);
+  }
+
+  /** Like {@link #work(String, JobHandler)}, with options. */
+  public Worker work(String queue, WorkOptions options, JobHandler handler) {
+    return Worker.start(async, queue, options, HandlerCall.blocking(handler::handle));
+  }
+
+  /**
+   * Starts a consumer, which passes the batches of a feed to a handler on a background thread until
+   * it is closed. Its lease has the {@linkplain LockOptions#defaults default TTL of a lock}.
+   */
+  public FeedConsumer consume(String feed, FeedHandler handler) {
+    return consume(feed, null, handler);
+  }
+
+  /**
+   * Like {@link #consume(String, FeedHandler)}, with the time for which a crashed consumer holds
+   * the feed.
+   */
+  public FeedConsumer consume(String feed, Duration ttl, FeedHandler handler) {
+    return FeedConsumer.start(async, feed, ttl, HandlerCall.blocking(handler::handle));
+  }
+
   /** Opens a stream for pipelined operations, with at most 512 in flight. */
   public KvSession session() {
     return session(KvSession.DEFAULT_WINDOW);

@@ -2,6 +2,7 @@ package io.github.kvstore.client;
 
 import com.google.protobuf.ByteString;
 import io.github.kvstore.v1.AddOperation;
+import io.github.kvstore.v1.EnqueueOperation;
 import io.github.kvstore.v1.Operation;
 import io.github.kvstore.v1.PatchOperation;
 import io.github.kvstore.v1.PutOperation;
@@ -148,6 +149,33 @@ public final class Op {
   /** Like {@link #jsonPatchText(String, String)}, with options. */
   public static Op jsonPatchText(String key, String json, PatchOptions options) {
     return jsonPatch(key, new JsonText(json), options);
+  }
+
+  /** Adds a value to a queue as a job. {@link TxnResult#jobIds} has the job's id. */
+  public static Op enqueue(String queue, Object value) {
+    return enqueue(queue, value, EnqueueOptions.defaults());
+  }
+
+  /** Like {@link #enqueue(String, Object)}, with options. */
+  public static Op enqueue(String queue, Object value, EnqueueOptions options) {
+    rejectCallOptions(null, options.requestId, null);
+    EnqueueOperation base = options.operation.toBuilder().setQueue(QueueCalls.name(queue)).build();
+    return new Op((op, json) -> op.setEnqueue(base.toBuilder().setValue(json.encode(value))));
+  }
+
+  /**
+   * Removes a claimed job. If the claim has ended, the whole transaction fails with {@link
+   * ClaimLostException}. Allowed only in {@link Txn#then}, and only if {@link Txn#otherwise} writes
+   * nothing.
+   */
+  public static Op finish(Job job) {
+    return finish(job.claim());
+  }
+
+  /** Like {@link #finish(Job)}, with the job's {@linkplain Job#claim claim}. */
+  public static Op finish(String claim) {
+    QueueCalls.claim(claim);
+    return new Op((op, json) -> op.getFinishBuilder().setClaim(claim));
   }
 
   Operation toProto(Json json) {

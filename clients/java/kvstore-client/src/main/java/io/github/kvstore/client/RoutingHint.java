@@ -94,8 +94,17 @@ record RoutingHint(Target target, String key) {
     if (txn.getConditionsCount() > 0) {
       return txn.getConditions(0).getKey();
     }
-    Operation op =
-        txn.getOperationsCount() > 0 ? txn.getOperations(0) : Operation.getDefaultInstance();
+    for (Operation op : txn.getOperationsList()) {
+      String key = keyOf(op);
+      if (!key.isEmpty()) {
+        return key;
+      }
+    }
+    return "";
+  }
+
+  /** Returns "" for the operations on jobs, whose keys only the server knows. */
+  private static String keyOf(Operation op) {
     return switch (op.getKindCase()) {
       case PUT -> op.getPut().getKey();
       case DELETE -> op.getDelete().getKey();
@@ -103,7 +112,7 @@ record RoutingHint(Target target, String key) {
       case ADD -> op.getAdd().getKey();
       case PATCH -> op.getPatch().getKey();
       case TOUCH -> op.getTouch().getKey();
-      case KIND_NOT_SET -> "";
+      case ENQUEUE, FINISH, KIND_NOT_SET -> "";
     };
   }
 }

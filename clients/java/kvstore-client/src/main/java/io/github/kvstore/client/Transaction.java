@@ -138,6 +138,21 @@ public final class Transaction {
     });
   }
 
+  /** Adds a value to a queue on commit. Use {@link Op#enqueue} if you need the job's id. */
+  public void enqueue(String queue, Object value) {
+    enqueue(queue, value, EnqueueOptions.defaults());
+  }
+
+  /** Like {@link #enqueue(String, Object)}, with options. */
+  public void enqueue(String queue, Object value, EnqueueOptions options) {
+    writeJob(() -> Op.enqueue(queue, value, options));
+  }
+
+  /** Removes a job on commit, which throws {@link ClaimLostException} if the claim has ended. */
+  public void finish(Job job) {
+    writeJob(() -> Op.finish(job));
+  }
+
   /** Sets the comment of the transaction's writes; see {@link PutOptions#withComment}. */
   public void setComment(String comment) {
     String checked = track(() -> Checks.comment(comment));
@@ -288,6 +303,18 @@ public final class Transaction {
 
   private void write(String key, Supplier<Op> op) {
     track(() -> buffer(key, op.get(), /* isUpdate= */ false));
+  }
+
+  private void writeJob(Supplier<Op> op) {
+    track(() -> {
+      Operation encoded = op.get().toProto(transport.json());
+
+      synchronized (lock) {
+        checkOpen();
+        writes.addJobOperation(encoded);
+        return encoded;
+      }
+    });
   }
 
   private Operation buffer(String key, Op op, boolean isUpdate) {

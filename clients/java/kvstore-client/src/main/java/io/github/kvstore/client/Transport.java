@@ -36,6 +36,7 @@ final class Transport {
   private final Hedger hedger = new Hedger(this);
   private final RequestIds requestIds = new RequestIds(InstantSource.system());
   private final DefaultLockTtl defaultLockTtl = new DefaultLockTtl();
+  private final RunningJobs runningJobs = new RunningJobs();
   private final Map<Object, Runnable> closeHooks = new ConcurrentHashMap<>();
   private final AtomicBoolean closed = new AtomicBoolean();
   private final AtomicBoolean connecting = new AtomicBoolean();
@@ -82,6 +83,10 @@ final class Transport {
 
   DefaultLockTtl defaultLockTtl() {
     return defaultLockTtl;
+  }
+
+  RunningJobs runningJobs() {
+    return runningJobs;
   }
 
   List<Node> endpoints() {

@@ -25,6 +25,7 @@ final class UnaryCall<Q, R> {
   private final Call<Q, R, ?> call;
   private final RequestIds.Id requestId; // null unless the client generates it here
   private final Trace trace;
+  private final long timeoutNanos; // includes the wait of a long poll
   private final long deadline;
   private final Retries retries;
   private final FailoverLimit failover; // null if an endpoint gets all the remaining time
@@ -46,12 +47,15 @@ final class UnaryCall<Q, R> {
     this.requestId = call.needsRequestId() ? transport.requestIds().next() : null;
     this.call = requestId == null ? call : call.withRequestId(requestId.text());
     this.trace = trace;
-    this.deadline = System.nanoTime() + timeout.toNanos();
+    this.timeoutNanos = timeout.toNanos() + call.pollTime().toNanos();
+    this.deadline = System.nanoTime() + timeoutNanos;
     this.retries = new Retries(transport, deadline);
     this.failover = failover;
   }
 
   CompletableFuture<R> start() {
+    transport.runningJobs().observe(call.request(), result);
+
     Router router = transport.router();
     RoutingHint hint = RoutingHint.of(call.request());
     Router.Route route = router.begin(hint);
@@ -89,7 +93,10 @@ final class UnaryCall<Q, R> {
       return;
     }
     Attempt attempt;
-    if (follower != null) {
+    if (call.isLongPoll()) {
+      // A retry repeats the whole wait, so the remaining time would not be enough.
+      attempt = new Attempt(transport.endpoint(), timeoutNanos, false);
+    } else if (follower != null) {
       // Keep half of the time for the leader, so that a frozen follower fails no call.
       attempt = new Attempt(follower, remaining / 2, true);
       follower = null;

@@ -1,6 +1,6 @@
 package io.github.kvstore.client;
 
-import io.github.kvstore.v1.Event;
+import io.github.kvstore.v1.EventKind;
 import io.github.kvstore.v1.Item;
 import io.github.kvstore.v1.WatchRequest;
 import io.github.kvstore.v1.WatchResponse;
@@ -48,7 +48,7 @@ final class WatchCursor {
     String token = message.getToken();
     for (int i = 0; i < message.getEventsCount(); i++) {
       Item item = message.getEvents(i).getItem();
-      Change.Kind kind = kindOf(message.getEvents(i));
+      Change.Kind kind = kindOf(message.getEvents(i).getKindValue());
       var revision = new Revision(item.getVersion(), kind == Change.Kind.EXPIRED);
       Revision delivered = sinceToken.get(item.getKey());
       if (delivered == null || revision.isAfter(delivered)) {
@@ -78,17 +78,17 @@ final class WatchCursor {
     sinceToken = new HashMap<>(); // clear() would keep the table of a large initial state.
   }
 
-  private static Change.Kind kindOf(Event event) {
-    return switch (event.getKind()) {
+  static Change.Kind kindOf(int number) {
+    return switch (EventKind.forNumber(number)) {
       case EVENT_KIND_PUT -> Change.Kind.PUT;
       case EVENT_KIND_DELETED -> Change.Kind.DELETED;
       case EVENT_KIND_EXPIRED -> Change.Kind.EXPIRED;
       case EVENT_KIND_UNMATCHED -> Change.Kind.UNMATCHED;
-      default ->
+      case null, default ->
           throw new KvException(
               Code.UNIMPLEMENTED,
               "",
-              "unknown event kind " + event.getKindValue() + "; upgrade the client",
+              "unknown event kind " + number + "; upgrade the client",
               Map.of());
     };
   }

@@ -9,10 +9,14 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 
-/** The writes of a transaction: for each key, its last put or delete, or else its adds. */
+/**
+ * The writes of a transaction: for each key, its last put or delete, or else its adds, and the
+ * operations on jobs.
+ */
 final class WriteBuffer {
   private final Map<String, Operation> replacements = new LinkedHashMap<>();
   private final Map<String, Map<String, AddOperation>> adds = new LinkedHashMap<>(); // by pointer
+  private final List<Operation> jobOperations = new ArrayList<>();
 
   /** Returns the put or delete of a key, or null. */
   Operation get(String key) {
@@ -42,11 +46,19 @@ final class WriteBuffer {
         .merge(add.getPointer(), add, WriteBuffer::sum);
   }
 
+  /** Buffers an enqueue or a finish. A job is finished only once. */
+  void addJobOperation(Operation operation) {
+    if (!operation.hasFinish() || !jobOperations.contains(operation)) {
+      jobOperations.add(operation);
+    }
+  }
+
   List<Operation> operations() {
     List<Operation> operations = new ArrayList<>(replacements.values());
     for (Map<String, AddOperation> ofKey : adds.values()) {
       ofKey.values().forEach(add -> operations.add(Operation.newBuilder().setAdd(add).build()));
     }
+    operations.addAll(jobOperations);
     return operations;
   }
 

@@ -7,6 +7,7 @@ import io.github.kvstore.client.BatchPutOptions;
 import io.github.kvstore.client.Condition;
 import io.github.kvstore.client.Consistency;
 import io.github.kvstore.client.CountOptions;
+import io.github.kvstore.client.EnqueueOptions;
 import io.github.kvstore.client.FieldTest;
 import io.github.kvstore.client.GetOptions;
 import io.github.kvstore.client.IndexOptions;
@@ -161,6 +162,15 @@ final class Arguments {
     return step.apply(options, "delimiter", JsonNode::textValue, IndexOptions::withDelimiter);
   }
 
+  static EnqueueOptions enqueueOptions(Fields step) {
+    var options = EnqueueOptions.defaults();
+    options = step.apply(options, "delay", Arguments::seconds, EnqueueOptions::withDelay);
+    options = step.apply(options, "backoff", Arguments::seconds, EnqueueOptions::withBackoff);
+    options = step.apply(options, "request_id", JsonNode::textValue, EnqueueOptions::withRequestId);
+    return step.apply(
+        options, "max_deliveries", JsonNode::intValue, EnqueueOptions::withMaxDeliveries);
+  }
+
   static Txn txn(Fields step) {
     var conditions = step.list("when", each -> Fields.read(each, Arguments::condition));
     Txn txn =
@@ -228,6 +238,15 @@ final class Arguments {
 
   private static Op operation(Fields step) {
     String op = step.text("op");
+    return switch (op) {
+      case "enqueue" ->
+          Op.enqueue(step.text("queue"), new JsonText(step.text("value")), enqueueOptions(step));
+      case "finish" -> Op.finish(step.text("claim"));
+      default -> keyOperation(op, step);
+    };
+  }
+
+  private static Op keyOperation(String op, Fields step) {
     String key = step.text("key");
     return switch (op) {
       case "get" -> Op.get(key);

@@ -105,6 +105,16 @@ final class Steps implements AutoCloseable {
       case "put_lossy" ->
           Map.of("rejected", isLossyPutRejected(step.text("key"), step.text("content")));
       case "read_typed" -> readTyped(step.text("key"), step.text("through"));
+      case "enqueue",
+          "claim_jobs",
+          "renew_claims",
+          "fail_job",
+          "retry_dead_jobs",
+          "list_queues",
+          "work" ->
+          new QueueSteps(client, blocking).perform(op, step);
+      case "create_feed", "delete_feed", "list_feeds", "read_feed", "acknowledge_feed", "consume" ->
+          new FeedSteps(client, blocking).perform(op, step);
       default -> new HistorySteps(client, blocking).perform(op, step);
     };
   }
